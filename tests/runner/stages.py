@@ -228,7 +228,7 @@ NODES = Stage(
         'tests::server notifications::alertmanager_',
         'nodeagent::rig',
         'nodeagent::fake volumes_are_set_up_and_removed',
-        'nodeagent volumes::copies::tests::',
+        'nodeagent volumes::datasets::tests::',
         'volume-data tests::clones:: tests::backups::restic_ tests::repositories::a_prune_frees_',
         'benches::bin/benches scale::the_work_',
     ),

@@ -53,7 +53,7 @@ class Stages(unittest.TestCase):
             ('tests::server', 'clients::python', 'clients'),
             ('tests::nodes', 'scenarios::witness_keeps', 'nodes'),
             ('tests::nodes', 'scenarios::acme_orders', 'acme'),
-            ('nodeagent', 'volumes::copies::tests::a', 'nodes'),
+            ('nodeagent', 'volumes::datasets::tests::a', 'nodes'),
         ]:
             self.assertEqual(OWNERS.of(Pattern(program, name)), owner, name)
 
