@@ -5,6 +5,9 @@
 //! same result agree. Three drivers run the targets: ordinary tests with the corpus, a bounded number of seeded
 //! mutations, and libFuzzer (`tests/fuzz/run TARGET SECONDS`). FOUND.md lists the bugs that they have found.
 //!
+//! Start at [`TARGETS`]. A new decoder gets a function in the module of its source ([`objects`], [`patches`], [`clients`],
+//! [`nodes`] or [`members`]), a row in that table, and a first input in the [`corpus`].
+//!
 //! The generators of [`growth`] build large inputs from a seed instead, and measure what they cost.
 
 #![allow(missing_docs, reason = "used by the fuzzer and the tests of this crate only")]
@@ -12,6 +15,7 @@
 pub mod cel;
 pub mod chain;
 pub mod clients;
+pub mod corpus;
 pub mod dictionary;
 mod document;
 pub mod grow;
@@ -22,8 +26,6 @@ pub mod nodes;
 pub mod objects;
 pub mod patches;
 pub mod structured;
-
-use std::path::PathBuf;
 
 #[derive(Debug)]
 pub struct FuzzTarget {
@@ -77,11 +79,4 @@ pub const TARGETS: &[FuzzTarget] = &[
 
 pub fn target_named(name: &str) -> Option<&'static FuzzTarget> {
     TARGETS.iter().find(|target| target.name == name)
-}
-
-/// The folder with the inputs of a target.
-pub fn corpus(name: &str) -> PathBuf {
-    PathBuf::from(env!("CARGO_MANIFEST_DIR"))
-        .join("corpus")
-        .join(name)
 }

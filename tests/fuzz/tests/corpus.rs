@@ -2,12 +2,13 @@
 
 use std::fs;
 use std::panic::catch_unwind;
+use std::path::PathBuf;
 
 use fuzz::mutate::{SplitMix64, mutate};
 use fuzz::{FuzzTarget, TARGETS, corpus};
 
 /// Limits that keep the corpus small enough for a review.
-const TARGET_FILES_MAX: usize = 200;
+const TARGET_INPUTS_MAX: usize = 200;
 const TOTAL_BYTES_MAX: usize = 600 << 10;
 /// Number of changed inputs for each target. `KONTIKI_FUZZ_MUTATIONS` and `KONTIKI_FUZZ_SEED` replace these values.
 const MUTATIONS: usize = 400;
@@ -17,22 +18,11 @@ fn from_env<T: std::str::FromStr>(variable: &str) -> Option<T> {
     std::env::var(variable).ok().and_then(|text| text.parse().ok())
 }
 
-fn inputs(target: &FuzzTarget) -> Vec<(String, Vec<u8>)> {
-    let files = fs::read_dir(corpus(target.name)).unwrap_or_else(|error| panic!("{}: {error}", target.name));
-
-    let mut inputs: Vec<(String, Vec<u8>)> = files
-        .map(|file| {
-            let path = file.expect("a readable folder").path();
-
-            (
-                path.display().to_string(),
-                fs::read(&path).expect("a readable file"),
-            )
-        })
-        .collect();
-
-    inputs.sort();
-    inputs
+/// Writes a failing input to a file of its own, because most inputs have none.
+fn save(name: &str, input: &[u8]) -> PathBuf {
+    let path = std::env::temp_dir().join(format!("kontiki-fuzz-{name}"));
+    fs::write(&path, input).expect("a folder for temporary files");
+    path
 }
 
 fn fails(target: &FuzzTarget, input: &[u8]) -> bool {
@@ -46,9 +36,15 @@ fn every_input_of_the_corpus_passes() {
     for target in TARGETS {
         (target.run)(b"");
 
-        for (name, input) in inputs(target) {
-            if fails(target, &input) {
-                failed.push(name);
+        for input in corpus::inputs(target.name) {
+            if fails(target, &input.bytes) {
+                let path = save(&format!("{}-{}", target.name, input.name), &input.bytes);
+                failed.push(format!(
+                    "{}/{} fails; the input is in {}",
+                    target.name,
+                    input.name,
+                    path.display()
+                ));
             }
         }
     }
@@ -61,17 +57,17 @@ fn every_target_has_a_small_corpus() {
     let mut total = 0;
 
     for target in TARGETS {
-        let inputs = inputs(target);
+        let inputs = corpus::inputs(target.name);
         assert!(!inputs.is_empty(), "{} has no corpus", target.name);
 
         assert!(
-            inputs.len() <= TARGET_FILES_MAX,
-            "{}: {} files",
+            inputs.len() <= TARGET_INPUTS_MAX,
+            "{}: {} inputs",
             target.name,
             inputs.len()
         );
 
-        total += inputs.iter().map(|(_, input)| input.len()).sum::<usize>();
+        total += inputs.iter().map(|input| input.bytes.len()).sum::<usize>();
     }
 
     assert!(total <= TOTAL_BYTES_MAX, "{total} bytes");
@@ -95,18 +91,17 @@ fn changed_inputs_pass() {
 
 /// Writes the first failing input to a file. Returns the path and the input.
 fn first_failure(target: &FuzzTarget, mutations: usize) -> Option<String> {
-    let inputs = inputs(target);
+    let inputs = corpus::inputs(target.name);
     let mut numbers = SplitMix64::new(from_env("KONTIKI_FUZZ_SEED").unwrap_or(SEED));
 
     let mut changed = (0..mutations).map(|_| {
-        let one = &inputs[numbers.below(inputs.len())].1;
-        let other = &inputs[numbers.below(inputs.len())].1;
+        let one = &inputs[numbers.below(inputs.len())].bytes;
+        let other = &inputs[numbers.below(inputs.len())].bytes;
         mutate(one, other, &mut numbers)
     });
 
     let input = changed.find(|input| fails(target, input))?;
-    let path = std::env::temp_dir().join(format!("kontiki-fuzz-{}", target.name));
-    fs::write(&path, &input).expect("a folder for temporary files");
+    let path = save(target.name, &input);
 
     Some(format!(
         "{} fails with {}:\n{}",
