@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use http::{Method, StatusCode};
 use nix::sched::{CloneFlags, unshare};
 use serde_json::json;
@@ -20,13 +20,14 @@ use tests::cluster::{DevServer, kontiki};
 use tests::disk::LoopDisk;
 use tests::ledger::{CONFIGMAPS, RefusalPolicy, WriteLedger};
 use tests::random::{Random, seed};
-use tests::server::succeed;
+use tests::server::{LOOPBACK, ServerProcess, succeed};
 use tests::wait::Wait;
 
 const CUTS: u64 = 8;
 /// Number of power cuts within which the loss of unsynced writes must be found.
 const CUTS_OF_A_LIAR: u64 = 8;
 const DISK_MEBIBYTES: u64 = 512;
+const KEYS_DISK_MEBIBYTES: u64 = 32;
 /// The power is cut between these times after the writers have started.
 const LIFE_MS: (u64, u64) = (100, 900);
 /// For the time until writes succeed again. The server retries every two seconds, and a busy machine may be slow.
@@ -91,6 +92,39 @@ async fn leases_and_deletions_pass_from_the_reserve_of_a_full_disk() {
     }
 
     reserve().await.unwrap_or_else(|error| panic!("{error:?}"));
+}
+
+/// The command synced the file but not its directory, so a power cut could remove the only keys to the backups.
+#[test]
+fn exported_keys_survive_a_power_cut() -> Result<()> {
+    if let Some(reason) = LoopDisk::unfit() {
+        skipped::report!("a power cut after the export of keys ({reason})");
+        return Ok(());
+    }
+
+    // The server uses another disk, because its syncs would also commit the new name.
+    let mut disk = private_disk(KEYS_DISK_MEBIBYTES)?;
+    let aside = tempfile::tempdir()?;
+    let mut server = ServerProcess::new(aside.path(), "only");
+    server.serve(server.with_flags(&LOOPBACK)?)?;
+    let access = ApiAccess::read(&server.endpoint.kubeconfig)?;
+
+    let keys = disk.root().join("keys.json");
+    let export = format!(
+        "backup export-keys {} --server https://{}",
+        keys.display(),
+        access.address()
+    );
+    server.with_data(&export)?;
+    let exported = std::fs::read(&keys)?;
+
+    disk.cut()?;
+    disk.unmount()?;
+    disk.mount()?;
+
+    let survived = std::fs::read(&keys).context("the keys are lost")?;
+    ensure!(survived == exported, "the keys have changed");
+    Ok(())
 }
 
 /// Cuts the power repeatedly. Returns the number of acknowledged writes, none of which was lost.
