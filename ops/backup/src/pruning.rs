@@ -76,11 +76,11 @@ impl<'a> ServerBackups<'_, 'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::history::tests::{Folder, member, time};
+    use crate::history::tests::{Folder, GAP, TestBackup, backup_of_server, member, time};
 
     /// Server 1 of the history `b` writes a backup every 10 seconds and keeps 20. Server 2 is a member too.
     #[track_caller]
-    fn check(backups: &[&str], now: i64, expected: &[usize]) {
+    fn check(backups: &[&TestBackup], now: i64, expected: &[usize]) {
         let folder = Folder::of(backups);
         let histories = BackupHistory::all(&folder.backups);
         let own = BackupHistory::own(&histories, &member("b", 0)).unwrap();
@@ -101,61 +101,175 @@ mod tests {
             .expired(retention, time(now), &|backup, at| folder.read(backup, at))
             .unwrap();
 
-        let mut lines: Vec<usize> = expired
+        let mut indexes: Vec<usize> = expired
             .iter()
             .map(|backup| backup.name.parse().unwrap())
             .collect();
 
-        lines.sort();
-        assert_eq!(lines, expected);
+        indexes.sort();
+        assert_eq!(indexes, expected);
     }
 
-    const OWN: [&str; 4] = [
-        "b 1 10@0 20@10",
-        "b 1 20@10 30@20",
-        "b 1 30@20 40@30",
-        "b 1 40@30 50@40",
-    ];
+    fn own_backups() -> [TestBackup; 4] {
+        [
+            backup_of_server(1)
+                .history("b")
+                .snapshot(10, time(0))
+                .frame(20, time(10)),
+            backup_of_server(1)
+                .history("b")
+                .snapshot(20, time(10))
+                .frame(30, time(20)),
+            backup_of_server(1)
+                .history("b")
+                .snapshot(30, time(20))
+                .frame(40, time(30)),
+            backup_of_server(1)
+                .history("b")
+                .snapshot(40, time(30))
+                .frame(50, time(40)),
+        ]
+    }
 
     #[test]
     fn a_backup_stays_until_its_successor_is_older_than_the_kept_time() {
-        check(&OWN, 30, &[]);
-        check(&OWN, 31, &[0]);
-        check(&OWN, 41, &[0, 1]);
+        let own = own_backups();
+        let own = own.each_ref();
+
+        check(&own, 30, &[]);
+        check(&own, 31, &[0]);
+        check(&own, 41, &[0, 1]);
     }
 
     #[test]
     fn a_clock_that_jumps_ahead_removes_no_more_than_usual() {
-        check(&OWN, 1_000_000, &[0, 1]);
-        check(&OWN[..1], 1_000_000, &[]);
+        let own = own_backups();
+        let own = own.each_ref();
+
+        check(&own, 1_000_000, &[0, 1]);
+        check(&own[..1], 1_000_000, &[]);
     }
 
     #[test]
     fn backups_of_a_removed_server_go_once_they_end_before_the_kept_time() {
+        let own = own_backups();
+        let own = own.each_ref();
+
         let others = [
-            "b 7 5@0 15@5",
-            "- 7 15@5 30@20",
-            "b 8 15@5 31@21",
-            "b 2 5@0 15@5",
-            "b 7 single 5@0",
+            &backup_of_server(7)
+                .history("b")
+                .snapshot(5, time(0))
+                .frame(15, time(5)),
+            &backup_of_server(7).snapshot(15, time(5)).frame(30, time(20)),
+            &backup_of_server(8)
+                .history("b")
+                .snapshot(15, time(5))
+                .frame(31, time(21)),
+            &backup_of_server(2)
+                .history("b")
+                .snapshot(5, time(0))
+                .frame(15, time(5)),
+            &backup_of_server(7)
+                .history("b")
+                .unscheduled()
+                .snapshot(5, time(0)),
         ];
 
-        check(&[&OWN[..], &others[..]].concat(), 41, &[0, 1, 4, 5]);
+        check(&[&own[..], &others[..]].concat(), 41, &[0, 1, 4, 5]);
     }
 
     #[test]
     fn the_only_copy_of_a_recent_state_stays_whatever_the_clock_of_its_server_says() {
-        check(&["b 7 5@-900 35@-890", "b 1 40@30 50@40"], 41, &[]);
-        check(&[&OWN[..], &["b 7 5@-900 35@-890"][..]].concat(), 41, &[0, 1]);
+        let own = own_backups();
+        let own = own.each_ref();
+
+        check(
+            &[
+                &backup_of_server(7)
+                    .history("b")
+                    .snapshot(5, time(-900))
+                    .frame(35, time(-890)),
+                &backup_of_server(1)
+                    .history("b")
+                    .snapshot(40, time(30))
+                    .frame(50, time(40)),
+            ],
+            41,
+            &[],
+        );
+        check(
+            &[
+                &own[..],
+                &[&backup_of_server(7)
+                    .history("b")
+                    .snapshot(5, time(-900))
+                    .frame(35, time(-890))][..],
+            ]
+            .concat(),
+            41,
+            &[0, 1],
+        );
     }
 
     #[test]
     fn an_earlier_history_goes_after_the_kept_time_unless_it_has_continued() {
-        let own = ["b:a=90 1 1G10@100 1G20@110", "b:a=90 1 1G20@110 1G30@120"];
-        let with = |old: &'static str| [own[0], own[1], old];
-        check(&with("a 2 50@0 90@10"), 115, &[]);
-        check(&with("a 2 50@0 90@10"), 121, &[2]);
-        check(&with("- 1 50@0 90@10"), 121, &[2]);
-        check(&with("a 1 50@0 91@10"), 121, &[]);
+        let own = [
+            &backup_of_server(1)
+                .history("b")
+                .follows("a", 90)
+                .snapshot(GAP + 10, time(100))
+                .frame(GAP + 20, time(110)),
+            &backup_of_server(1)
+                .history("b")
+                .follows("a", 90)
+                .snapshot(GAP + 20, time(110))
+                .frame(GAP + 30, time(120)),
+        ];
+
+        check(
+            &[
+                own[0],
+                own[1],
+                &backup_of_server(2)
+                    .history("a")
+                    .snapshot(50, time(0))
+                    .frame(90, time(10)),
+            ],
+            115,
+            &[],
+        );
+        check(
+            &[
+                own[0],
+                own[1],
+                &backup_of_server(2)
+                    .history("a")
+                    .snapshot(50, time(0))
+                    .frame(90, time(10)),
+            ],
+            121,
+            &[2],
+        );
+        check(
+            &[
+                own[0],
+                own[1],
+                &backup_of_server(1).snapshot(50, time(0)).frame(90, time(10)),
+            ],
+            121,
+            &[2],
+        );
+        check(
+            &[
+                own[0],
+                own[1],
+                &backup_of_server(1)
+                    .history("a")
+                    .snapshot(50, time(0))
+                    .frame(91, time(10)),
+            ],
+            121,
+            &[],
+        );
     }
 }
