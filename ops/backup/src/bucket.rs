@@ -66,6 +66,11 @@ pub(crate) struct ArchiveAppender {
     offset: u64,
 }
 
+/// A URL has an unknown scheme, or an invalid bucket or name.
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+#[error("expected a directory, s3://BUCKET/FOLDER, gs://BUCKET/FOLDER or az://CONTAINER/FOLDER")]
+pub struct InvalidBucketUrl;
+
 /// Whether a path names an object store.
 pub fn is_url(path: &Path) -> bool {
     path.to_str()
@@ -74,10 +79,16 @@ pub fn is_url(path: &Path) -> bool {
 }
 
 /// Checks the form of a URL.
+pub fn validate_url(url: &str) -> Result<(), InvalidBucketUrl> {
+    match split(url) {
+        Some(_) => Ok(()),
+        None => Err(InvalidBucketUrl),
+    }
+}
+
+/// As [`validate_url`], with the text that a parser of flags returns.
 pub fn check_url(url: &str) -> Result<(), String> {
-    split(url).map(drop).ok_or_else(|| {
-        "expected a directory, s3://BUCKET/FOLDER, gs://BUCKET/FOLDER or az://CONTAINER/FOLDER".into()
-    })
+    validate_url(url).map_err(|error| error.to_string())
 }
 
 /// The scheme, the bucket and the name.

@@ -13,7 +13,7 @@ use command::machine;
 use raft_store::Env;
 
 use crate::bucket::{ArchiveAppender, Bucket};
-pub use crate::bucket::{check_url, is_url};
+pub use crate::bucket::{InvalidBucketUrl, check_url, is_url, validate_url};
 
 /// A temporary file that has not changed for this long has no writer. Several hosts with different clocks can share a directory.
 const WRITE_PAUSE_MAX: Duration = Duration::from_hours(24);
@@ -81,27 +81,38 @@ pub(crate) fn write(path: &Path, content: WriteContent<'_>) -> io::Result<u64> {
     let unfinished = path.with_extension(format!("{:016x}.unfinished", Env::system().random.next()));
     let dir = path.parent().unwrap_or(path);
 
-    let written = || {
-        machine::create_directory(dir)?;
+    machine::create_directory(dir)?;
+    write_and_rename(&unfinished, path, content)?;
 
-        let mut file = BufWriter::new(
-            File::options()
-                .create_new(true)
-                .write(true)
-                .mode(0o600)
-                .open(&unfinished)?,
-        );
+    Ok(fs::metadata(path)?.len())
+}
 
-        machine::give(&unfinished);
-        content(&mut file)?;
-        file.into_inner()?.sync_all()?;
-        fs::rename(&unfinished, path)?;
-        File::open(dir)?.sync_all()?;
-        fs::metadata(path).map(|metadata| metadata.len())
-    };
+/// Writes a private file under the unused name `unfinished`, and durably renames it to `path`.
+///
+/// [`durable::write`] does not fit here, because it reuses temporary names and relies on locks. Several hosts write into one
+/// directory of backups, and on a mount such as NFS with `nolock`, one host does not see the locks of another.
+pub(crate) fn write_and_rename(unfinished: &Path, path: &Path, content: WriteContent<'_>) -> io::Result<()> {
+    let file = File::options()
+        .create_new(true)
+        .write(true)
+        .mode(durable::PRIVATE)
+        .open(unfinished)?;
+    machine::give(unfinished);
 
-    // It may not exist.
-    written().inspect_err(|_| drop(fs::remove_file(&unfinished)))
+    let result = write_synced(file, content).and_then(|()| durable::rename(unfinished, path));
+
+    if result.is_err() {
+        // The first error is the one to report.
+        let _ = fs::remove_file(unfinished);
+    }
+
+    result
+}
+
+fn write_synced(file: File, content: WriteContent<'_>) -> io::Result<()> {
+    let mut writer = BufWriter::new(file);
+    content(&mut writer)?;
+    writer.into_inner()?.sync_all()
 }
 
 /// Removes the temporary files that [`write`] has left in a directory when its process was killed. A failure only wastes space.
@@ -110,27 +121,39 @@ pub(crate) fn remove_unfinished(dir: &Path) {
         return;
     }
 
-    let is_temporary = |path: &PathBuf| {
-        let stem = path.to_str().and_then(|path| path.strip_suffix(".unfinished"));
-
-        let number = stem
-            .and_then(|stem| stem.rsplit_once('.'))
-            .map_or("", |(_, number)| number);
-
-        number.len() == 16 && number.bytes().all(|digit| digit.is_ascii_hexdigit())
+    let Ok(paths) = list(dir) else {
+        return;
     };
 
-    for path in list(dir).into_iter().flatten().filter(is_temporary) {
-        let modified = machine::path(&path)
-            .and_then(fs::metadata)
-            .and_then(|file| file.modified());
-
-        if modified.is_ok_and(|at| at.elapsed().is_ok_and(|pause| pause > WRITE_PAUSE_MAX))
+    for path in paths {
+        if is_temporary(&path)
+            && is_abandoned(&path)
             && let Err(error) = remove(&path)
         {
             tracing::warn!(file = %path.display(), %error, "cannot remove the file of an interrupted backup");
         }
     }
+}
+
+/// The directory is a user's, so only the exact form of the names in [`write`] counts.
+fn is_temporary(path: &Path) -> bool {
+    let stem = path.to_str().and_then(|path| path.strip_suffix(".unfinished"));
+
+    let Some((_, number)) = stem.and_then(|stem| stem.rsplit_once('.')) else {
+        return false;
+    };
+
+    number.len() == 16 && number.bytes().all(|digit| digit.is_ascii_hexdigit())
+}
+
+fn is_abandoned(path: &Path) -> bool {
+    let metadata = machine::path(path).and_then(fs::metadata);
+
+    let Ok(modified) = metadata.and_then(|metadata| metadata.modified()) else {
+        return false;
+    };
+
+    modified.elapsed().is_ok_and(|pause| pause > WRITE_PAUSE_MAX)
 }
 
 /// Removes a file or an archive, if it exists.
@@ -143,13 +166,10 @@ pub(crate) fn remove(path: &Path) -> io::Result<()> {
         None => fs::remove_file(machine::path(path)?),
     };
 
-    removed.or_else(|error| {
-        if error.kind() == io::ErrorKind::NotFound {
-            Ok(())
-        } else {
-            Err(error)
-        }
-    })
+    match removed {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed,
+    }
 }
 
 impl ArchiveSink {

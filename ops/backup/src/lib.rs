@@ -1,17 +1,22 @@
-//! Backups and restores.
+//! Writes backups of the store, and restores objects from them.
+//!
+//! A backup has three files: a snapshot of the store, an archive with the changes since, and a description. The archive lets a
+//! restore reach moments between two snapshots. The files are in a directory or in an object store.
+//!
+//! To follow a backup, start at [`schedule`], which drives the `writer` of each server. To follow a restore, start at
+//! [`request`], which finds the earlier state and has [`selection`] compute the transaction.
 //!
 //! | Modules | Responsibility |
 //! |---|---|
-//! | `folder`, `files`, `bucket`, `parts` | read and write the files of backups, in a directory or an object store |
-//! | `tree` | the same for the folders with the data of volumes |
-//! | `destination` | notices a directory whose disk is missing, and keeps backups from filling a disk |
-//! | `images` | the blobs of pushed images in a destination |
-//! | `moment`, `history` | parse `--at`, and find the backup that contains this state |
-//! | `schedule`, `writer`, `pruning` | write the scheduled backups of a server with their archives, and remove old ones |
-//! | `request` | executes the commands that a running server receives |
-//! | `selection`, `batches` | compute the transaction of a restore, and write it |
-//! | `earlier`, `past` | find the state of a restore in the backups and the history |
-//! | `boot` | verifies a backup by starting an API server from it |
+//! | [`schedule`], `writer`, `pruning` | write the scheduled backups of a server with their archives, and remove old ones |
+//! | [`request`] | executes the commands that a running server receives |
+//! | [`moment`], [`history`] | parse `--at`, and find the backup that contains this state |
+//! | `earlier`, `server_history` | find the state of a restore in the backups and in the history of the server |
+//! | [`selection`], `batches` | compute the transaction of a restore, and write it |
+//! | [`boot`] | verifies a backup by starting an API server from it |
+//! | [`folder`], [`files`], `bucket`, `download`, `parts` | read and write the files of backups |
+//! | [`tree`], [`images`] | the same for the data of volumes, and for the blobs of pushed images |
+//! | [`destination`], [`free_space`] | notice a directory whose disk is missing, and keep backups from filling a disk |
 
 mod batches;
 pub mod boot;

@@ -355,7 +355,7 @@ fn restore(
 
         let sources = RestoreSources {
             moment: earlier.moment,
-            past: store,
+            server_history: store,
             backup_of: &backup_of,
         };
 

@@ -26,11 +26,14 @@ use restore_plan::{DataChoice, RestoreReportRow};
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::sources::RestoreSources;
+use crate::folder::cluster_of;
 use crate::history;
 use crate::moment::RestoreTarget;
 
 const DEFINITIONS: &str = "customresourcedefinitions.apiextensions.k8s.io";
 const NAMESPACES: &str = "namespaces";
+/// The namespace in the key of an object that has none.
+const CLUSTER_SCOPE: &str = "";
 
 /// A namespace, or one object.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -122,29 +125,20 @@ struct RestoreEncoder<'a> {
 
 /// Decodes a stored object, and first decrypts it if necessary. Returns `None` if its key is missing or it is damaged.
 pub fn open(object: &StoredObject, keyring: Option<&Keyring>) -> Option<Value> {
-    let Key {
-        resource,
-        namespace,
-        name,
-    } = &object.key;
-
-    match object.sealing {
-        None => serde_json::from_slice(&object.bytes.read()).ok(),
-        Some(_) => serde_json::from_slice(
-            &keyring?
-                .open(
-                    AssociatedData {
-                        resource,
-                        namespace,
-                        name,
-                        uid: &object.uid,
-                    },
-                    &object.bytes.read(),
-                )
-                .ok()?,
-        )
-        .ok(),
+    if object.sealing.is_none() {
+        return serde_json::from_slice(&object.bytes.read()).ok();
     }
+
+    let associated_data = AssociatedData {
+        resource: &object.key.resource,
+        namespace: &object.key.namespace,
+        name: &object.key.name,
+        uid: &object.uid,
+    };
+
+    let sealed = object.bytes.read();
+    let plain = keyring?.open(associated_data, &sealed).ok()?;
+    serde_json::from_slice(&plain).ok()
 }
 
 /// What a restore of the whole cluster to the state `then` makes valid again or runs again. `from` and `at` have selected that state.
@@ -155,20 +149,23 @@ pub fn revived(from: &Path, at: RestoreTarget, then: &View, keyring: &Keyring) -
     let mut since = "the last backup";
 
     if at != RestoreTarget::Latest || directory != from {
-        let latest = history::load(directory, None, RestoreTarget::Latest).map(|(latest, _)| latest);
-        let cluster = crate::folder::cluster_of(then);
+        let loaded = history::load(directory, None, RestoreTarget::Latest);
 
-        match latest
-            .ok()
-            .filter(|latest| crate::folder::cluster_of(latest.state.view()) == cluster)
+        if let Ok((latest, _)) = loaded
+            && cluster_of(latest.state.view()) == cluster_of(then)
         {
-            Some(latest) => {
-                let [then, latest] =
-                    [then, latest.state.view()].map(|view| StateAtRevision { view, open: &open });
+            let then = StateAtRevision {
+                view: then,
+                open: &open,
+            };
+            let latest = StateAtRevision {
+                view: latest.state.view(),
+                open: &open,
+            };
 
-                warnings.extend(restoration::revived(then, latest).iter().map(ToString::to_string));
-            }
-            None => since = "the restored state",
+            warnings.extend(restoration::revived(then, latest).iter().map(ToString::to_string));
+        } else {
+            since = "the restored state";
         }
     }
 
@@ -179,6 +176,18 @@ pub fn revived(from: &Path, at: RestoreTarget, then: &View, keyring: &Keyring) -
     warnings
 }
 
+fn did_not_exist(what: &str) -> Failure {
+    Failure::new(FailureCode::NotFound, format!("{what} did not exist then"))
+}
+
+/// A user may omit the group of a resource, and then also its final `s`.
+fn is_name_of(resource: &str, typed: &str) -> bool {
+    let plural = resource
+        .split_once('.')
+        .map_or(resource, |(plural, _group)| plural);
+    typed == resource || typed == plural || plural.strip_suffix('s') == Some(typed)
+}
+
 fn refused(what: String, fix: &str) -> Failure {
     Failure::new(FailureCode::Conflict, what)
         .why("nothing was restored")
@@ -186,53 +195,61 @@ fn refused(what: String, fix: &str) -> Failure {
 }
 
 impl RestoreSelection {
-    fn keys(&self, RestoreStates { now, then, .. }: RestoreStates<'_>) -> Result<BTreeSet<Key>, Failure> {
+    fn keys(&self, states: RestoreStates<'_>) -> Result<BTreeSet<Key>, Failure> {
+        match &self.object {
+            None => self.namespace_keys(states),
+            Some((resource, name)) => {
+                let key = self.object_key(states.then, resource, name)?;
+                Ok(BTreeSet::from([key]))
+            }
+        }
+    }
+
+    /// Includes the objects that exist only now, because the restore deletes them.
+    fn namespace_keys(&self, states: RestoreStates<'_>) -> Result<BTreeSet<Key>, Failure> {
         let namespace = self.namespace.as_str();
 
-        let missing =
-            |what: String| Failure::new(FailureCode::NotFound, format!("{what} did not exist then"));
-
-        let Some((wanted, name)) = &self.object else {
-            let own = then.find("namespaces", "", namespace).ok_or_else(|| {
-                missing(format!("the namespace {namespace}")).fix("choose another time with --at")
-            })?;
-
-            let inside = now
-                .entries()
-                .chain(then.entries())
-                .filter(|entry| *entry.object.key.namespace == *namespace);
-
-            return Ok(inside
-                .chain([own])
-                .map(|entry| entry.object.key.clone())
-                .collect());
+        let Some(own) = states.then.find(NAMESPACES, CLUSTER_SCOPE, namespace) else {
+            return Err(
+                did_not_exist(&format!("the namespace {namespace}")).fix("choose another time with --at")
+            );
         };
 
-        let fits = |resource: &str| {
-            resource == wanted
-                || resource
-                    .split('.')
-                    .next()
-                    .is_some_and(|plural| plural == wanted || plural.strip_suffix('s') == Some(wanted))
-        };
+        let mut keys = BTreeSet::from([own.object.key.clone()]);
 
-        let found = then
-            .resources()
-            .filter(|resource| fits(resource))
-            .filter_map(|resource| {
-                then.find(resource, namespace, name)
-                    .or_else(|| then.find(resource, "", name))
-            });
+        for entry in states.now.entries().chain(states.then.entries()) {
+            if *entry.object.key.namespace == *namespace {
+                keys.insert(entry.object.key.clone());
+            }
+        }
 
-        let keys: Vec<&Key> = found.map(|entry| &entry.object.key).collect();
+        Ok(keys)
+    }
 
-        match (keys.iter().find(|key| *key.resource == **wanted), &keys[..]) {
-            (Some(key), _) | (None, [key]) => Ok([(*key).clone()].into()),
-            (None, []) => Err(missing(format!("{wanted}/{name}"))
+    /// `wanted` is the resource as the user has typed it.
+    fn object_key(&self, then: &View, wanted: &str, name: &str) -> Result<Key, Failure> {
+        let mut candidates: Vec<&Key> = Vec::new();
+
+        for resource in then.resources().filter(|resource| is_name_of(resource, wanted)) {
+            let namespaced = then.find(resource, &self.namespace, name);
+
+            if let Some(entry) = namespaced.or_else(|| then.find(resource, CLUSTER_SCOPE, name)) {
+                candidates.push(&entry.object.key);
+            }
+        }
+
+        // The core group has no suffix with which the user could choose it.
+        if let Some(&exact) = candidates.iter().find(|key| *key.resource == *wanted) {
+            return Ok(exact.clone());
+        }
+
+        match candidates[..] {
+            [] => Err(did_not_exist(&format!("{wanted}/{name}"))
                 .fix("check --namespace and --at, and write the resource as `kontiki backup inspect` does")),
-            (None, _) => Err(refused(
+            [only] => Ok(only.clone()),
+            [first, ..] => Err(refused(
                 format!("several groups have {wanted}/{name}"),
-                &format!("add the group, as in {}", shown(keys[0])),
+                &format!("add the group, as in {}", shown(first)),
             )),
         }
     }
@@ -246,7 +263,12 @@ impl RestoreSelection {
         let RestoreStates { now, then, open } = states;
         let keys = self.keys(states)?;
         let time = Timestamp::now();
-        let named = keys.first().filter(|_| self.object.is_some()).cloned();
+
+        let named = match self.object {
+            Some(_) => keys.first().cloned(),
+            None => None,
+        };
+
         let mut plan = SelectionPlan::default();
         let mut keys = volumes::with_claims(keys, states);
         plan.require_namespace(named.as_ref(), &self.namespace, states)?;
@@ -271,10 +293,11 @@ impl RestoreSelection {
 
         // An object that is left out needs no volume.
         keys.retain(|key| rules.decisions.contains_key(key) || now.entry(key).is_some());
-        plan.add_volumes(&keys, self.with_data, states, sources.past)?;
+        plan.add_volumes(&keys, self.with_data, states, sources.server_history)?;
         plan.fit_claims(&mut rules.decisions, states);
         let images = plan.choose_sources(self, named.as_ref(), sources, states);
-        let scope = named.unwrap_or_else(|| Key::new(NAMESPACES, "", &*self.namespace));
+
+        let scope = named.unwrap_or_else(|| Key::new(NAMESPACES, CLUSTER_SCOPE, &*self.namespace));
         plan.creates_scope = now.entry(&scope).is_none() || (self.with_data && !plan.returning.is_empty());
 
         for owner in rules.owners.iter().filter_map(|key| now.entry(key)) {
@@ -293,17 +316,15 @@ impl RestoreSelection {
 
         plan.execute(rules.decisions, &mut encoder)?;
         plan.write_images(&images, time, &mut encoder)?;
-        let [user, client, request] = ["kontiki-restore", "kontiki", "restore"].map(Into::into);
 
-        plan.transaction.origin = Some(
-            WriteOrigin {
-                time_us: time.as_microsecond(),
-                user,
-                client,
-                request,
-            }
-            .into(),
-        );
+        let origin = WriteOrigin {
+            time_us: time.as_microsecond(),
+            user: "kontiki-restore".into(),
+            client: "kontiki".into(),
+            request: "restore".into(),
+        };
+
+        plan.transaction.origin = Some(origin.into());
 
         Ok(plan)
     }
@@ -322,14 +343,24 @@ impl SelectionPlan {
         RestoreStates { now, open, .. }: RestoreStates<'_>,
     ) -> Result<(), Failure> {
         let inner = named.filter(|key| &*key.resource != NAMESPACES);
-        let name = inner.map_or(named.map_or(selected, |key| &key.name), |key| &key.namespace);
-        let namespace = Key::new(NAMESPACES, "", name);
+
+        let name: &str = match (inner, named) {
+            (Some(object), _) => &object.namespace,
+            (None, Some(namespace)) => &namespace.name,
+            (None, None) => selected,
+        };
+
+        let namespace = Key::new(NAMESPACES, CLUSTER_SCOPE, name);
 
         let Some(entry) = now.entry(&namespace) else {
-            return inner.filter(|_| !name.is_empty()).map_or(Ok(()), |key| {
-                let what = format!("{} needs {}, which is gone", shown(key), shown(&namespace));
-                Err(refused(what, "restore or create that first"))
-            });
+            if let Some(object) = inner
+                && name != CLUSTER_SCOPE
+            {
+                let what = format!("{} needs {}, which is gone", shown(object), shown(&namespace));
+                return Err(refused(what, "restore or create that first"));
+            }
+
+            return Ok(());
         };
 
         if open(&entry.object).is_some_and(|tree| tree["metadata"]["deletionTimestamp"].is_string()) {
@@ -356,6 +387,7 @@ impl SelectionPlan {
         // Namespaces have no namespace, and so come before their objects.
         let mut ordered: Vec<_> = decisions.into_iter().collect();
         ordered.sort_by(|(one, _), (other, _)| one.namespace.cmp(&other.namespace));
+
         let mut services = BTreeMap::new();
         let mut resources = BTreeSet::new();
 
@@ -363,9 +395,8 @@ impl SelectionPlan {
             let present = now.entry(&key).map(AsRef::as_ref);
 
             let effect = match &decision {
-                ObjectDecision::Write(_) => {
-                    present.map_or(RestoreEffect::Created, |_| RestoreEffect::Updated)
-                }
+                ObjectDecision::Write(_) if present.is_some() => RestoreEffect::Updated,
+                ObjectDecision::Write(_) => RestoreEffect::Created,
                 ObjectDecision::Delete | ObjectDecision::Collect => RestoreEffect::Deleted,
                 ObjectDecision::Keep => RestoreEffect::Kept,
             };
@@ -389,7 +420,7 @@ impl SelectionPlan {
 
         for entry in resources
             .iter()
-            .filter_map(|resource| now.find(DEFINITIONS, "", resource))
+            .filter_map(|resource| now.find(DEFINITIONS, CLUSTER_SCOPE, resource))
         {
             let unchanged = Precondition::AtRevision(entry.object.key.clone(), entry.revision);
             self.transaction.preconditions.push(unchanged);
@@ -406,23 +437,25 @@ impl SelectionPlan {
             ..
         } = &mut self.transaction;
 
-        preconditions.push(present.map_or_else(
-            || Precondition::Absent(key.clone()),
-            |entry| Precondition::AtRevision(key.clone(), entry.revision),
-        ));
+        let unchanged = match present {
+            Some(entry) => Precondition::AtRevision(key.clone(), entry.revision),
+            None => Precondition::Absent(key.clone()),
+        };
 
+        preconditions.push(unchanged);
         let present = present.map(|entry| &entry.object);
 
-        if present.is_some_and(|present| wanted.is_none_or(|wanted| wanted.uid != present.uid)) {
+        if let Some(present) = present
+            && wanted.is_none_or(|wanted| wanted.uid != present.uid)
+        {
             operations.push(WriteOperation::Delete(key.clone()));
         }
 
-        operations.extend(
-            wanted
-                .filter(|_| wanted != present)
-                .cloned()
-                .map(WriteOperation::Put),
-        );
+        if let Some(wanted) = wanted
+            && present != Some(wanted)
+        {
+            operations.push(WriteOperation::Put(wanted.clone()));
+        }
     }
 }
 
@@ -440,7 +473,7 @@ impl RestoreEncoder<'_> {
 
         if self.defined.insert(key.resource.clone())
             && let Some(definition) = now
-                .find(DEFINITIONS, "", &key.resource)
+                .find(DEFINITIONS, CLUSTER_SCOPE, &key.resource)
                 .and_then(|it| open(&it.object))
         {
             self.converter.adopt(definition).map_err(failed)?;
@@ -450,12 +483,13 @@ impl RestoreEncoder<'_> {
             .iter()
             .any(|view| view.entry(key).is_some_and(|it| it.object.sealing.is_some()));
 
-        self.converter
-            .encrypt(is_sealed.then(|| key.resource.to_string()).into_iter().collect());
+        if is_sealed {
+            self.converter.encrypt([key.resource.to_string()].into());
+        } else {
+            self.converter.encrypt([].into());
+        }
 
-        self.converter
-            .adopt(tree)
-            .and_then(|decoded| self.converter.object(&decoded))
-            .map_err(failed)
+        let decoded = self.converter.adopt(tree).map_err(failed)?;
+        self.converter.object(&decoded).map_err(failed)
     }
 }

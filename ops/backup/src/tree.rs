@@ -2,9 +2,9 @@
 //! in [`crate::files`]. All functions block.
 
 use std::fs::{self, File};
-use std::io::{self, ErrorKind, Write as _};
+use std::io::{self, ErrorKind};
 use std::ops::Range;
-use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::FileExt as _;
 use std::path::{Component, Path, PathBuf};
 
 use command::machine;
@@ -14,7 +14,7 @@ use raft_store::Env;
 use rustix::fs::StatFs;
 
 use crate::bucket::Bucket;
-use crate::files::is_url;
+use crate::files::{is_url, write_and_rename};
 use crate::free_space::{BackupContent, check_room};
 
 /// The folder of a directory for files that are being written. It keeps what a killed process has left.
@@ -85,13 +85,16 @@ impl BackupFolder {
             for (name, metadata) in entries(&self.join(&folder)?)? {
                 let modified = Timestamp::try_from(metadata.modified()?).unwrap_or(Timestamp::MAX);
 
-                match metadata.is_dir() {
-                    true => open.push(inside(&folder, &name)),
-                    false => files.push(BackupFile {
-                        path: inside(&folder, &name),
+                let path = inside(&folder, &name);
+
+                if metadata.is_dir() {
+                    open.push(path);
+                } else {
+                    files.push(BackupFile {
+                        path,
                         bytes: metadata.len(),
                         modified,
-                    }),
+                    });
                 }
             }
         }
@@ -147,28 +150,14 @@ impl BackupFolder {
         create_durably(dir)?;
         machine::create_directory(&folder)?;
 
-        let mut file = File::options()
-            .create_new(true)
-            .write(true)
-            .mode(0o600)
-            .open(&unfinished)?;
-
-        machine::give(&unfinished);
-        let written = file.write_all(content).and_then(|()| file.sync_all());
-
-        // The first error is the one to report.
-        written
-            .and_then(|()| fs::rename(&unfinished, &path))
-            .inspect_err(|_| drop(fs::remove_file(&unfinished)))?;
-
-        File::open(dir)?.sync_all()
+        write_and_rename(&unfinished, &path, &|file| file.write_all(content))
     }
 
     /// As [`Self::put`], but fails rather than fill the disk of a directory.
     pub fn put_leaving_room(&self, path: &str, content: &[u8]) -> io::Result<()> {
-        file_system(&self.0)?.map_or(Ok(()), |disk| {
-            check_room(&disk, content.len() as u64, BackupContent::Data)
-        })?;
+        if let Some(disk) = file_system(&self.0)? {
+            check_room(&disk, content.len() as u64, BackupContent::Data)?;
+        }
 
         self.put(path, content)
     }
@@ -181,7 +170,7 @@ impl BackupFolder {
             Some((bucket, name)) => bucket.delete(&name),
             None => {
                 let path = machine::path(&path)?;
-                fs::remove_file(&path).and_then(|()| File::open(path.parent().unwrap_or(&path))?.sync_all())
+                fs::remove_file(&path).and_then(|()| durable::sync_directory(durable::directory_of(&path)))
             }
         };
 
@@ -202,17 +191,22 @@ impl BackupFolder {
     }
 
     fn join(&self, path: &str) -> io::Result<PathBuf> {
-        match Path::new(path)
+        let is_inside = Path::new(path)
             .components()
-            .all(|part| matches!(part, Component::Normal(_)))
-        {
-            true if path.is_empty() => Ok(self.0.clone()),
-            true => Ok(self.0.join(path)),
-            false => Err(io::Error::new(
+            .all(|part| matches!(part, Component::Normal(_)));
+
+        if !is_inside {
+            return Err(io::Error::new(
                 ErrorKind::InvalidInput,
                 format!("{path} is outside the folder"),
-            )),
+            ));
         }
+
+        if path.is_empty() {
+            return Ok(self.0.clone());
+        }
+
+        Ok(self.0.join(path))
     }
 }
 
@@ -231,21 +225,20 @@ pub fn file_system(path: &Path) -> io::Result<Option<StatFs>> {
 
 /// What a directory has, without what is removed meanwhile. Links are not followed.
 fn entries(dir: &Path) -> io::Result<Vec<(String, fs::Metadata)>> {
+    let Some(listing) = or_default(fs::read_dir(machine::path(dir)?).map(Some))? else {
+        return Ok(Vec::new());
+    };
+
     let mut found = Vec::new();
 
-    for entry in or_default(fs::read_dir(machine::path(dir)?).map(Some))?
-        .into_iter()
-        .flatten()
-    {
+    for entry in listing {
         let entry = entry?;
 
-        found.extend(
-            entry
-                .file_name()
-                .into_string()
-                .ok()
-                .zip(or_default(entry.metadata().map(Some))?),
-        );
+        if let Some(metadata) = or_default(entry.metadata().map(Some))?
+            && let Ok(name) = entry.file_name().into_string()
+        {
+            found.push((name, metadata));
+        }
     }
 
     Ok(found)
@@ -255,20 +248,18 @@ fn create_durably(dir: &Path) -> io::Result<()> {
     let missing = dir.ancestors().take_while(|folder| !folder.exists()).count();
     machine::create_directory(dir)?;
 
-    dir.ancestors()
-        .skip(1)
-        .take(missing)
-        .try_for_each(|parent| File::open(parent)?.sync_all())
+    for parent in dir.ancestors().skip(1).take(missing) {
+        durable::sync_directory(parent)?;
+    }
+
+    Ok(())
 }
 
 fn or_default<T: Default>(result: io::Result<T>) -> io::Result<T> {
-    result.or_else(|error| {
-        if error.kind() == ErrorKind::NotFound {
-            Ok(T::default())
-        } else {
-            Err(error)
-        }
-    })
+    match result {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(T::default()),
+        result => result,
+    }
 }
 
 #[cfg(test)]

@@ -35,7 +35,7 @@ pub(crate) struct BackupWriter {
     pub(crate) directory: PathBuf,
     known: KnownDirectory,
     open: Option<OpenArchive>,
-    next: Option<PendingBackup>,
+    pending: Option<PendingBackup>,
     /// Why and when the last new backup has failed.
     failed: Option<(Failure, Instant)>,
     /// Why the archive has stopped, until one has all changes again.
@@ -67,7 +67,7 @@ impl BackupWriter {
             directory,
             known,
             open: None,
-            next: None,
+            pending: None,
             failed: None,
             stopped: None,
         }
@@ -75,11 +75,10 @@ impl BackupWriter {
 
     /// Why no new backup or no frame is written. The archive may continue without new backups.
     pub(crate) fn failure(&self) -> Option<Failure> {
-        self.failed
-            .as_ref()
-            .map(|(failure, _)| failure)
-            .or(self.stopped.as_ref())
-            .cloned()
+        match &self.failed {
+            Some((failure, _)) => Some(failure.clone()),
+            None => self.stopped.clone(),
+        }
     }
 
     /// The backup whose archive is being written.
@@ -92,18 +91,20 @@ impl BackupWriter {
     pub(crate) fn step(
         &mut self,
         retention: BackupRetention,
-        confirmed: Option<LoadedState>,
+        mut confirmed: Option<LoadedState>,
         is_last: bool,
     ) -> Result<bool, Failure> {
-        let may_begin =
-            self.next.is_none() && self.failed.as_ref().is_none_or(|(_, at)| at.elapsed() >= RETRY);
+        if !self.may_begin() {
+            confirmed = None;
+        }
 
-        let mut confirmed = confirmed.filter(|_| may_begin);
-        confirmed.take_if(|_| self.open.is_none() && !self.claim());
-
-        if self.open.is_none() && confirmed.is_some() {
-            self.open = self.resumed();
-            self.failed.take_if(|_| self.open.is_some());
+        // Continuing the last archive saves a snapshot.
+        if confirmed.is_some() && self.open.is_none() {
+            if self.claim_directory() {
+                self.resume();
+            } else {
+                confirmed = None;
+            }
         }
 
         let present = LoadedState {
@@ -113,36 +114,30 @@ impl BackupWriter {
 
         let mut archived = self.append(&present);
 
-        let is_due = |open: &OpenArchive| {
-            open.form != present.state.form()
-                || present.time.duration_since(open.backup.time).abs() >= retention.every
-        };
-
-        if let Some(confirmed) = confirmed.filter(|_| self.open.as_ref().is_none_or(is_due))
-            && self.claim()
+        if let Some(confirmed) = confirmed
+            && self.is_backup_due(retention, &present)
+            && self.claim_directory()
         {
-            self.next = Some(PendingBackup::begin(
-                self.store.clone(),
-                self.directory.clone(),
-                retention,
-                confirmed,
-            )?);
+            let pending =
+                PendingBackup::begin(self.store.clone(), self.directory.clone(), retention, confirmed)?;
+            self.pending = Some(pending);
         }
 
-        self.next.iter_mut().for_each(|next| next.follow(&present));
+        if let Some(pending) = &mut self.pending {
+            pending.follow(&present);
+        }
 
-        let is_ready = |next: &mut PendingBackup| {
-            next.snapshot.is_finished() || is_last || next.frames.len() > WAITING_BYTES_MAX
-        };
-
-        match self.next.take_if(is_ready).map(PendingBackup::finish) {
-            Some(Ok(open)) => {
-                archived = Ok(open.end == end_of(&present.state.hashed_in(open.form)));
-                self.open = Some(open);
-                self.failed = None;
+        // The new backup replaces the open one only when it has its snapshot and all frames since.
+        if let Some(pending) = self.pending.take_if(|pending| is_last || pending.should_finish()) {
+            match pending.finish() {
+                Ok(open) => {
+                    let present_end = end_of(&present.state.hashed_in(open.form));
+                    archived = Ok(open.end == present_end);
+                    self.open = Some(open);
+                    self.failed = None;
+                }
+                Err(failure) => self.failed = Some((failure, Instant::now())),
             }
-            Some(Err(failure)) => self.failed = Some((failure, Instant::now())),
-            None => {}
         }
 
         match &archived {
@@ -154,60 +149,89 @@ impl BackupWriter {
         archived
     }
 
-    /// Whether files may be created in the directory. An archive needs no such check, because it fails without its file.
-    fn claim(&mut self) -> bool {
-        let claimed = self.known.claim(&self.directory);
+    /// One snapshot is written at a time, and a failure is followed by a pause.
+    fn may_begin(&self) -> bool {
+        let has_just_failed = self.failed.as_ref().is_some_and(|(_, at)| at.elapsed() < RETRY);
+        self.pending.is_none() && !has_just_failed
+    }
 
-        claimed
-            .map_err(|failure| self.failed = Some((failure, Instant::now())))
-            .is_ok()
+    fn is_backup_due(&self, retention: BackupRetention, present: &LoadedState) -> bool {
+        let Some(open) = &self.open else {
+            return true;
+        };
+
+        // The clock may have been set back.
+        let age = present.time.duration_since(open.backup.time).abs();
+        open.form != present.state.form() || age >= retention.every
+    }
+
+    /// Whether files may be created in the directory. An archive needs no such check, because it fails without its file.
+    fn claim_directory(&mut self) -> bool {
+        if let Err(failure) = self.known.claim(&self.directory) {
+            self.failed = Some((failure, Instant::now()));
+            return false;
+        }
+
+        true
     }
 
     fn append(&mut self, present: &LoadedState) -> Result<bool, Failure> {
-        let appended = self.open.as_mut().map_or(Ok(false), |open| open.append(present));
+        let Some(open) = &mut self.open else {
+            return Ok(false);
+        };
 
-        // A file may now end inside a frame, which `resumed` cuts off.
-        if !appended
-            .as_ref()
-            .copied()
-            .unwrap_or_else(|_| is_url(&self.directory))
-        {
+        let appended = open.append(present);
+
+        let can_continue = match &appended {
+            Ok(is_complete) => *is_complete,
+            // An upload can be repeated. A file may now end inside a frame, which `resumed` cuts off.
+            Err(_) => is_url(&self.directory),
+        };
+
+        if !can_continue {
             self.open = None;
         }
 
         appended
     }
 
+    fn resume(&mut self) {
+        self.open = self.resumed();
+
+        if self.open.is_some() {
+            self.failed = None;
+        }
+    }
+
     /// Continues this server's last archive after its last whole frame.
     fn resumed(&self) -> Option<OpenArchive> {
-        let member = RunningServer::of(&self.store);
-        let backups = folder::existing(&self.directory, &member.cluster).ok()?;
+        let running = RunningServer::of(&self.store);
+        let backups = folder::existing(&self.directory, &running.cluster).ok()?;
         let histories = BackupHistory::all(&backups);
+        let own_history = BackupHistory::own(&histories, &running)?;
+        let backup = *own_history.scheduled_by(&running.server).last()?;
 
-        let backup = *BackupHistory::own(&histories, &member)?
-            .scheduled_by(&member.server)
-            .last()?;
-
-        let reach = backup
+        let position = backup
             .reach(RestoreTarget::Latest)
             .and_then(ArchivePosition::whole)
             .ok()?;
-
-        let revision = Revision(reach.revision);
+        let revision = Revision(position.revision);
         let state = self.store.frozen();
 
-        let form = if reach.hash.len() == SHA256_DIGITS {
+        let form = if position.hash.len() == SHA256_DIGITS {
             HashForm::Sha256
         } else {
             state.form()
         };
 
-        let hash = state
-            .hashed_in(form)
-            .hash_at(revision)
-            .filter(|hash| hash.to_string() == reach.hash)?;
+        // The archive must end in a state that this server has had.
+        let hash = state.hashed_in(form).hash_at(revision)?;
 
-        let archive = ArchiveSink::resume(&backup.archive(), reach.bytes).ok()?;
+        if hash.to_string() != position.hash {
+            return None;
+        }
+
+        let archive = ArchiveSink::resume(&backup.archive(), position.bytes).ok()?;
 
         Some(OpenArchive {
             backup: backup.clone(),
@@ -222,7 +246,7 @@ impl BackupWriter {
 impl Drop for BackupWriter {
     /// Removes a snapshot that will get no description.
     fn drop(&mut self) {
-        if let Some(PendingBackup { snapshot, .. }) = self.next.take() {
+        if let Some(PendingBackup { snapshot, .. }) = self.pending.take() {
             std::thread::spawn(move || snapshot.join().ok()?.ok()?.remove().ok());
         }
     }
@@ -265,11 +289,11 @@ impl PendingBackup {
         store: Store,
         directory: PathBuf,
         retention: BackupRetention,
-        seen: LoadedState,
+        confirmed: LoadedState,
     ) -> Result<Self, Failure> {
-        let form = seen.state.form();
-        let end = end_of(&seen.state);
-        let writing = move || snapshot(&store, &directory, retention, &seen);
+        let form = confirmed.state.form();
+        let end = end_of(&confirmed.state);
+        let writing = move || snapshot(&store, &directory, retention, &confirmed);
 
         let snapshot = std::thread::Builder::new()
             .name("backup".into())
@@ -295,6 +319,11 @@ impl PendingBackup {
         }
     }
 
+    /// Finishing waits for the snapshot, and so stops the frames from growing further.
+    fn should_finish(&self) -> bool {
+        self.snapshot.is_finished() || self.frames.len() > WAITING_BYTES_MAX
+    }
+
     fn finish(self) -> Result<OpenArchive, Failure> {
         let backup = self
             .snapshot
@@ -306,13 +335,14 @@ impl PendingBackup {
             ..backup
         };
 
-        let created = ArchiveSink::create(&backup.archive(), &self.frames)
-            .map_err(|error| failed(&backup.archive(), &error));
-
-        // The first error is the one to report.
-        let archive = created
-            .and_then(|archive| backup.save().map(|()| archive))
-            .inspect_err(|_| drop(backup.remove()))?;
+        let archive = match publish(&backup, &self.frames) {
+            Ok(archive) => archive,
+            Err(failure) => {
+                // The first error is the one to report.
+                let _ = backup.remove();
+                return Err(failure);
+            }
+        };
 
         tracing::info!(
             name = backup.name,
@@ -331,15 +361,23 @@ impl PendingBackup {
     }
 }
 
+/// The description comes last, because readers find a backup by it.
+fn publish(backup: &Backup, frames: &[u8]) -> Result<ArchiveSink, Failure> {
+    let path = backup.archive();
+    let archive = ArchiveSink::create(&path, frames).map_err(|error| failed(&path, &error))?;
+    backup.save()?;
+    Ok(archive)
+}
+
 /// Makes room, and writes the snapshot of a scheduled backup.
 fn snapshot(
     store: &Store,
     directory: &Path,
     retention: BackupRetention,
-    seen: &LoadedState,
+    confirmed: &LoadedState,
 ) -> Result<Backup, Failure> {
-    let member = RunningServer::of(store);
-    let backups = folder::existing(directory, &member.cluster)?;
+    let running = RunningServer::of(store);
+    let backups = folder::existing(directory, &running.cluster)?;
     let lineage = lineage(store, &backups)?;
     let histories = BackupHistory::all(&backups);
 
@@ -350,24 +388,24 @@ fn snapshot(
         .collect();
 
     // A history that begins with this backup has nothing to replace the others with.
-    let is_continued = |own: &&BackupHistory<'_>| own.rewinds() == lineage.rewinds;
-
-    if let Some(own) = BackupHistory::own(&histories, &member).filter(is_continued) {
-        let place = pruning::ServerBackups {
+    if let Some(own) = BackupHistory::own(&histories, &running)
+        && own.rewinds() == lineage.rewinds
+    {
+        let server_backups = pruning::ServerBackups {
             histories: &histories,
             own,
-            server: &member.server,
+            server: &running.server,
             servers: &servers,
         };
 
-        let expired = place.expired(retention, seen.time, &Backup::reach);
+        let expired = server_backups.expired(retention, confirmed.time, &Backup::reach);
 
         if let Err(failure) = expired.and_then(|expired| expired.into_iter().try_for_each(Backup::remove)) {
             tracing::warn!(%failure, "cannot remove an old backup");
         }
     }
 
-    Backup::begin(directory, seen, &member.server, lineage)
+    Backup::begin(directory, confirmed, &running.server, lineage)
 }
 
 /// The history of a new backup of this server, which a quorum has confirmed since its start.

@@ -230,6 +230,6 @@ fn a_url_has_a_known_scheme_and_a_bucket() {
         ("az://backups/../other", false),
         ("https://backups.example", false),
     ] {
-        assert_eq!(check_url(url).is_ok(), is_valid, "{url}");
+        assert_eq!(validate_url(url).is_ok(), is_valid, "{url}");
     }
 }

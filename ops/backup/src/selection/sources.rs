@@ -24,7 +24,7 @@ use crate::server_history::ServerHistory;
 /// What a restore can read besides the two states.
 pub(crate) struct RestoreSources<'a> {
     pub(crate) moment: RestorePoint,
-    pub(crate) past: &'a dyn ServerHistory,
+    pub(crate) server_history: &'a dyn ServerHistory,
     /// The directory or URL of backups that have all blobs of an image.
     pub(crate) backup_of: &'a dyn Fn(&PushedImageRecord) -> Option<PathBuf>,
 }
@@ -55,7 +55,11 @@ impl SelectionPlan {
         };
 
         // A later namespace of that name may belong to another tenant.
-        let is_at_home = is_at_home(&Key::new(NAMESPACES, namespace, ""), states, sources.past);
+        let is_at_home = is_at_home(
+            &Key::new(NAMESPACES, namespace, ""),
+            states,
+            sources.server_history,
+        );
         let found = images::states(namespace, named, is_at_home, sources.backup_of, states);
         let (keys, images): (Vec<Key>, _) = found.into_iter().unzip();
 

@@ -63,7 +63,7 @@ impl SelectionPlan {
         keys: &BTreeSet<Key>,
         with_data: bool,
         states: RestoreStates<'_>,
-        past: &dyn ServerHistory,
+        server_history: &dyn ServerHistory,
     ) -> Result<(), Failure> {
         let mut untouched = 0;
 
@@ -76,7 +76,7 @@ impl SelectionPlan {
 
                     let place = Dataset::of(&was);
                     let before = self.warnings.len();
-                    self.add_volume_of((key, &claim), &was, states, past)?;
+                    self.add_volume_of((key, &claim), &was, states, server_history)?;
                     untouched += usize::from(place.is_some() && states.now.entry(key).is_some());
 
                     // The claim of an ephemeral volume lives no longer than its pod.
@@ -90,7 +90,7 @@ impl SelectionPlan {
                     }
 
                     if with_data && place.is_some() {
-                        check_home(key, &was, states, past)?;
+                        check_home(key, &was, states, server_history)?;
 
                         // They are about missing data, which the backup replaces.
                         self.warnings.truncate(before);
@@ -144,7 +144,7 @@ impl SelectionPlan {
         (key, claim): (&Key, &Value),
         was: &Value,
         states: RestoreStates<'_>,
-        past: &dyn ServerHistory,
+        server_history: &dyn ServerHistory,
     ) -> Result<(), Failure> {
         let RestoreStates { now, then, .. } = states;
         let volume = Key::new(VOLUMES, "", text(&claim["spec"]["volumeName"]));
@@ -164,12 +164,12 @@ impl SelectionPlan {
             }
         }
 
-        let is_at_home = is_at_home(key, states, past);
+        let is_at_home = is_at_home(key, states, server_history);
         let present = tree(states, now, &volume);
 
         let last = present
             .clone()
-            .or_else(|| (states.open)(&past.last_version(&volume)?.object));
+            .or_else(|| (states.open)(&server_history.last_version(&volume)?.object));
 
         let after = last.map_or_else(|| was.clone(), |last| with_data_of(was, &last));
 
@@ -280,7 +280,7 @@ fn volume_of(claim: &Value, states: RestoreStates<'_>) -> Option<Value> {
 pub(super) fn is_at_home(
     claim: &Key,
     RestoreStates { now, then, .. }: RestoreStates<'_>,
-    past: &dyn ServerHistory,
+    server_history: &dyn ServerHistory,
 ) -> bool {
     let uid = |view: &View| {
         view.find("namespaces", "", &claim.namespace)
@@ -289,7 +289,7 @@ pub(super) fn is_at_home(
 
     uid(now).is_none()
         || uid(now) == uid(then)
-        || uid(then).is_some_and(|uid| past.continues(&claim.namespace, &uid))
+        || uid(then).is_some_and(|uid| server_history.continues(&claim.namespace, &uid))
 }
 
 /// A backup may go into another namespace only if its volume has gone there too, as after an undelete.
@@ -297,7 +297,7 @@ fn check_home(
     claim: &Key,
     was: &Value,
     states: RestoreStates<'_>,
-    past: &dyn ServerHistory,
+    server_history: &dyn ServerHistory,
 ) -> Result<(), Failure> {
     // A tenant can write any name into a claim, so the volume must name the claim too.
     let has_it = tree(states, states.now, claim).is_some_and(|now| {
@@ -311,7 +311,7 @@ fn check_home(
             && volume.is_some_and(|volume| directories::claim_uid(&volume) == text(&now["metadata"]["uid"]))
     });
 
-    if has_it || is_at_home(claim, states, past) {
+    if has_it || is_at_home(claim, states, server_history) {
         Ok(())
     } else {
         Err(of_earlier_namespace(claim))

@@ -123,7 +123,7 @@ fn plan_after(
         states,
         &RestoreSources {
             moment,
-            past: &view(deleted),
+            server_history: &view(deleted),
             backup_of,
         },
         &Arc::new(Keyring::generate(&mut OsRandom)),
@@ -489,10 +489,24 @@ fn operations_and_the_password_of_backups_are_not_rolled_back() {
     );
 }
 
-/// The sources for the claims `a` and `b` of one pod at second 5 and revision 7, when their volumes named the copies `first`.
-/// Each word of `volumes` is the copy that one of them has named last: with `-` it is deleted, with `!` a restore that revision 7
-/// undoes has given it, and with `>` it is on another node. Each word of `changes` is the last change of a kept `first`.
-fn sources(volumes: &str, changes: &str) -> String {
+/// What has become of a volume that had the dataset `first` on the node `n` at the moment of the restore.
+#[derive(Clone, Copy, PartialEq)]
+enum VolumeNow {
+    Deleted,
+    Same,
+    /// It has the dataset `new`.
+    Replaced,
+    /// It has the dataset `new` on another node.
+    Moved,
+    /// It has the dataset `new` from a restore that is now undone.
+    Restored,
+    /// It has the dataset `first` again, because that restore was undone already.
+    Undone,
+}
+
+/// Restores the claims `a` and `b` of one pod to second 5 and revision 7. `changes` has the last write to each `first` that the node
+/// still lists. Returns the name of the choice for each claim, and the number of warnings.
+fn sources(volumes: [VolumeNow; 2], changes: [Option<i64>; 2]) -> (Vec<String>, usize) {
     let second = |second: i64| jiff::Timestamp::constant(second, 0);
 
     let used =
@@ -503,11 +517,7 @@ fn sources(volumes: &str, changes: &str) -> String {
     let mut now = then.clone();
     let mut listed = Vec::new();
 
-    for ((name, word), changed) in ["a", "b"]
-        .into_iter()
-        .zip(volumes.split(' '))
-        .zip(changes.split(' '))
-    {
+    for ((name, state), changed) in ["a", "b"].into_iter().zip(volumes).zip(changes) {
         let place = |copy: &str| Dataset::parse(&format!("pvc-{name}_{copy}")).expect("a place");
 
         let own = (
@@ -524,10 +534,13 @@ fn sources(volumes: &str, changes: &str) -> String {
         place("first").assign(&mut stored.1, "n");
         then.extend([own.clone(), stored.clone()]);
 
-        place(word.trim_end_matches(['!', '>']))
-            .assign(&mut stored.1, if word.ends_with('>') { "m" } else { "n" });
+        match state {
+            VolumeNow::Deleted | VolumeNow::Same | VolumeNow::Undone => {}
+            VolumeNow::Replaced | VolumeNow::Restored => place("new").assign(&mut stored.1, "n"),
+            VolumeNow::Moved => place("new").assign(&mut stored.1, "m"),
+        }
 
-        if word.contains('!') {
+        if matches!(state, VolumeNow::Restored | VolumeNow::Undone) {
             let at = HostDataset {
                 host: "n".to_owned(),
                 copy: place("first").copy,
@@ -544,14 +557,13 @@ fn sources(volumes: &str, changes: &str) -> String {
             );
         }
 
-        now.extend([own, stored].into_iter().filter(|_| !word.ends_with('-')));
+        if state != VolumeNow::Deleted {
+            now.extend([own, stored]);
+        }
 
-        listed.extend(
-            changed
-                .parse()
-                .ok()
-                .map(|changed| (place("first"), second(changed))),
-        );
+        if let Some(changed) = changed {
+            listed.push((place("first"), second(changed)));
+        }
     }
 
     let mut node = node("pvc-a,pvc-b");
@@ -569,55 +581,90 @@ fn sources(volumes: &str, changes: &str) -> String {
             .collect::<String>()
     };
 
-    plan.claims.iter().map(word).collect::<Vec<_>>().join(" ") + &"!".repeat(plan.warnings.len())
+    (plan.claims.iter().map(word).collect(), plan.warnings.len())
 }
 
 #[test]
 fn a_kept_copy_is_restored_if_it_is_the_data_of_the_moment_or_what_a_restore_has_replaced() {
-    for (case, volumes, changes, expected) in [
+    use VolumeNow::{Deleted, Moved, Replaced, Restored, Same, Undone};
+
+    for (case, volumes, changes, expected_choices, expected_warnings) in [
         (
             "deleted without a later write",
-            "first- first-",
-            "5 1",
-            "Unchanged Unchanged",
+            [Deleted, Deleted],
+            [Some(5), Some(1)],
+            ["Unchanged", "Unchanged"],
+            0,
         ),
         (
             "one of them was written later",
-            "first- first-",
-            "6 1",
-            "Undecided Undecided",
+            [Deleted, Deleted],
+            [Some(6), Some(1)],
+            ["Undecided", "Undecided"],
+            0,
         ),
         (
             "one of them has expired",
-            "first- first-",
-            "1 -",
-            "Undecided Undecided",
+            [Deleted, Deleted],
+            [Some(1), None],
+            ["Undecided", "Undecided"],
+            0,
         ),
-        ("in use again", "first first", "1 1", "Undecided Undecided"),
-        ("replaced without a later write", "new new", "1 1", "Kept Kept"),
+        (
+            "in use again",
+            [Same, Same],
+            [Some(1), Some(1)],
+            ["Undecided", "Undecided"],
+            0,
+        ),
+        (
+            "replaced without a later write",
+            [Replaced, Replaced],
+            [Some(1), Some(1)],
+            ["Kept", "Kept"],
+            0,
+        ),
         (
             "replaced after a later write",
-            "new new",
-            "6 6",
-            "Undecided Undecided",
+            [Replaced, Replaced],
+            [Some(6), Some(6)],
+            ["Undecided", "Undecided"],
+            0,
         ),
-        ("moved", "new> new>", "1 1", "Kept Kept"),
-        ("an undo has the last writes", "new! new!", "6 6", "Kept Kept"),
+        ("moved", [Moved, Moved], [Some(1), Some(1)], ["Kept", "Kept"], 0),
+        (
+            "an undo has the last writes",
+            [Restored, Restored],
+            [Some(6), Some(6)],
+            ["Kept", "Kept"],
+            0,
+        ),
         (
             "an undo leaves other claims alone",
-            "new! first",
-            "6 -",
-            "Kept Left",
+            [Restored, Same],
+            [Some(6), None],
+            ["Kept", "Left"],
+            0,
         ),
-        ("an undo is repeated", "first! first!", "- -", "Left Left"),
+        (
+            "an undo is repeated",
+            [Undone, Undone],
+            [None, None],
+            ["Left", "Left"],
+            0,
+        ),
         (
             "an undo comes too late",
-            "new! new!",
-            "6 -",
-            "Undecided Undecided!!",
+            [Restored, Restored],
+            [Some(6), None],
+            ["Undecided", "Undecided"],
+            2,
         ),
     ] {
-        assert_eq!(sources(volumes, changes), expected, "{case}");
+        let (choices, warnings) = sources(volumes, changes);
+
+        assert_eq!(choices, expected_choices, "{case}");
+        assert_eq!(warnings, expected_warnings, "{case}");
     }
 }
 
