@@ -20,6 +20,17 @@ pub(crate) enum AddressScope {
     Local,
 }
 
+/// The reason why a server does not send a request.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum AddressRefusal {
+    #[error("it refers to {host} without HTTPS")]
+    WithoutHttps { host: String },
+    #[error(
+        "{host} has a private, loopback or link-local address; name it and its registry in the registries.yaml of the servers"
+    )]
+    NotPublic { host: String },
+}
+
 /// Resolves names to the addresses within a reach. The names of the server's proxies may have any address.
 pub(crate) struct ScopedResolver {
     pub(crate) reach: AddressScope,
@@ -39,7 +50,10 @@ impl Resolve for ScopedResolver {
                 .collect();
 
             if usable.is_empty() {
-                return Err(refusal(name.as_str()).into());
+                return Err(AddressRefusal::NotPublic {
+                    host: name.as_str().to_owned(),
+                }
+                .into());
             }
 
             Ok(Box::new(usable.into_iter()) as Addrs)
@@ -49,17 +63,21 @@ impl Resolve for ScopedResolver {
 
 /// Decides about a request to `target`, to which a question to `source` has led. Returns which addresses its host may have. If
 /// both are among the `named` hosts of registries.yaml, it may have any.
-pub(crate) fn check(named: &[String], source: &Url, target: &Url) -> Result<AddressScope, String> {
+pub(crate) fn check(named: &[String], source: &Url, target: &Url) -> Result<AddressScope, AddressRefusal> {
     let host = target.host_str().unwrap_or_default();
 
     if target.scheme() != "https" && source.scheme() == "https" {
-        return Err(format!("it refers to {host} without HTTPS"));
+        return Err(AddressRefusal::WithoutHttps {
+            host: host.to_owned(),
+        });
     }
 
-    let allowed = match () {
-        () if is_named(named, source) && is_named(named, target) => AddressScope::Local,
-        () if source.origin() == target.origin() => AddressScope::Private,
-        () => AddressScope::Public,
+    let allowed = if is_named(named, source) && is_named(named, target) {
+        AddressScope::Local
+    } else if source.origin() == target.origin() {
+        AddressScope::Private
+    } else {
+        AddressScope::Public
     };
 
     let needed = match host.trim_matches(['[', ']']).parse() {
@@ -71,7 +89,9 @@ pub(crate) fn check(named: &[String], source: &Url, target: &Url) -> Result<Addr
     if needed <= allowed {
         Ok(allowed)
     } else {
-        Err(refusal(host))
+        Err(AddressRefusal::NotPublic {
+            host: host.to_owned(),
+        })
     }
 }
 
@@ -122,12 +142,6 @@ impl AddressScope {
             },
         }
     }
-}
-
-fn refusal(host: &str) -> String {
-    format!(
-        "{host} has a private, loopback or link-local address; name it and its registry in the registries.yaml of the servers"
-    )
 }
 
 #[cfg(test)]

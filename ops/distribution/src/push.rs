@@ -175,7 +175,7 @@ impl<'a> AuthorizedPush<'a> {
 
         self.check_limits(&self.cluster.state(), &distinct)?;
         let blobs: Vec<_> = distinct.iter().cloned().collect();
-        replicas::copy(self.agent(node), (digest, &blobs), |blob| sources[blob].clone()).await?;
+        replicas::replicate(self.agent(node), digest, &blobs, |blob| sources[blob].clone()).await?;
 
         let image = PushedImage {
             namespace: self.scope.namespace.clone(),

@@ -51,14 +51,23 @@ impl ImageRecordCache {
                 .remove(&*entry.object.key.name)
                 .filter(|one| one.revision == Some(entry.revision));
 
-            self.0.extend(
-                unchanged
-                    .or_else(|| StoredImageRecord::of(state, entry))
-                    .map(|one| (one.key.clone(), one)),
-            );
+            if let Some(stored) = unchanged.or_else(|| StoredImageRecord::of(state, entry)) {
+                self.0.insert(stored.key.clone(), stored);
+            }
+        }
+
+        if cfg!(debug_assertions) {
+            self.check();
         }
 
         state.view.revision()
+    }
+
+    fn check(&self) {
+        for (key, stored) in &self.0 {
+            assert_eq!(*key, stored.key, "a record is cached under its own name");
+            assert!(stored.revision.is_some(), "{key} is cached without being stored");
+        }
     }
 
     pub(crate) fn all(&self) -> impl Iterator<Item = &StoredImageRecord> {
@@ -293,5 +302,17 @@ mod tests {
                 "{one:?} {other:?}"
             );
         }
+    }
+
+    #[test]
+    #[should_panic(expected = "web is cached without being stored")]
+    fn the_check_finds_a_cached_record_without_a_revision() {
+        let stored = StoredImageRecord {
+            key: "web".to_owned(),
+            revision: None,
+            record: PushedImageRecord::default(),
+        };
+
+        ImageRecordCache(BTreeMap::from([(stored.key.clone(), stored)])).check();
     }
 }

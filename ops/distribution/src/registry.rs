@@ -279,8 +279,8 @@ impl DigestResolver {
 impl RegistrySession<'_> {
     /// Every request begins here, so that its address is checked.
     fn request(&self, method: Method, target: Url) -> Result<RequestBuilder, DigestError> {
-        let reach =
-            addresses::check(&self.resolver.named, &self.url, &target).map_err(DigestError::Unavailable)?;
+        let reach = addresses::check(&self.resolver.named, &self.url, &target)
+            .map_err(|refusal| DigestError::Unavailable(refusal.to_string()))?;
 
         Ok(self.resolver.client(self.tls, reach)?.request(method, target))
     }

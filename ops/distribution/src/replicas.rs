@@ -30,7 +30,7 @@ const RETRY_AFTER: Duration = Duration::from_secs(15);
 const CHECK_AFTER: Duration = Duration::from_secs(60);
 /// Number of checks that one look begins. With more than 96 images, each is checked less often.
 const CHECKS_MAX: usize = 8;
-/// Number of images that are checked or copied at once.
+/// Number of images that are checked or replicated at once.
 const RUNNING_MAX: usize = 4;
 
 /// What the leader knows about the records and their nodes. It decodes only those that have changed.
@@ -70,8 +70,10 @@ pub(crate) async fn lead(cluster: &ClusterAccess) {
         {
             busy.insert(key.clone());
             let is_surplus = survey.surplus.contains(&key);
-            running.push(Box::pin(check(cluster, key, is_surplus, began.elapsed())));
+            running.push(Box::pin(reconcile(cluster, key, is_surplus, began.elapsed())));
         }
+
+        debug_assert_eq!(busy.len(), running.len(), "each busy record has exactly one task");
     }
 }
 
@@ -94,7 +96,7 @@ pub(crate) async fn repair(
 
         match agent.keep(&image.digest, blobs).await {
             Ok(missing) if missing.is_empty() => complete.push(node.clone()),
-            Ok(_) => match copy(agent, (&image.digest, blobs), |_| ready.clone()).await {
+            Ok(_) => match replicate(agent, &image.digest, blobs, |_| ready.clone()).await {
                 Ok(()) => complete.push(node.clone()),
                 Err(error) => {
                     tracing::warn!(image = image.name, node, %error, "a node has lost a pushed image");
@@ -107,25 +109,21 @@ pub(crate) async fn repair(
         }
     }
 
-    let lacks_copy = (1..COPIES).contains(&complete.len());
+    let lacks_replica = (1..COPIES).contains(&complete.len());
 
-    let candidates = if lacks_copy {
+    let candidates = if lacks_replica {
         cluster.state().candidates(&image.namespace, CANDIDATES_MAX)
     } else {
         Vec::new()
     };
 
     for node in candidates.iter().filter(|node| !image.nodes.contains(node)) {
-        match copy(
-            NodeImageClient {
-                api: &cluster.api,
-                node,
-            },
-            (&image.digest, blobs),
-            |_| complete.clone(),
-        )
-        .await
-        {
+        let agent = NodeImageClient {
+            api: &cluster.api,
+            node,
+        };
+
+        match replicate(agent, &image.digest, blobs, |_| complete.clone()).await {
             Ok(()) => {
                 tracing::info!(
                     image = image.name,
@@ -141,7 +139,12 @@ pub(crate) async fn repair(
         }
     }
 
+    let complete_count = complete.len();
     stored.record.image.nodes = next_nodes(&image.nodes, complete, &emptied);
+
+    if cfg!(debug_assertions) {
+        check_placement(&image.nodes, &stored.record.image.nodes, complete_count, &emptied);
+    }
 
     if stored.record.image.nodes != image.nodes {
         stored.write(cluster).await?;
@@ -151,9 +154,10 @@ pub(crate) async fn repair(
 }
 
 /// Makes a node keep an image, and gives it the blobs that it lacks. `sources` returns the nodes that have a blob.
-pub(crate) async fn copy(
+pub(crate) async fn replicate(
     agent: NodeImageClient<'_>,
-    (image, blobs): (&str, &[ImageBlob]),
+    image: &str,
+    blobs: &[ImageBlob],
     sources: impl Fn(&ImageBlob) -> Vec<String>,
 ) -> Result<(), EndpointError> {
     let lacks = |blob: &ImageBlob| {
@@ -166,13 +170,10 @@ pub(crate) async fn copy(
         return Ok(());
     }
 
-    agent
-        .check_room(
-            missing
-                .iter()
-                .fold(0, |sum: u64, blob| sum.saturating_add(blob.size)),
-        )
-        .await?;
+    let missing_bytes = missing
+        .iter()
+        .fold(0, |sum: u64, blob| sum.saturating_add(blob.size));
+    agent.check_room(missing_bytes).await?;
 
     for blob in missing {
         let mut result = Err(lacks(blob));
@@ -189,15 +190,14 @@ pub(crate) async fn copy(
         result.map_err(|error| EndpointError::unavailable(error.message))?;
     }
 
-    agent
-        .keep(image, blobs)
-        .await?
-        .first()
-        .map_or(Ok(()), |blob| Err(lacks(blob)))
+    match agent.keep(image, blobs).await?.first() {
+        Some(blob) => Err(lacks(blob)),
+        None => Ok(()),
+    }
 }
 
 /// `led` is the time for which this server has been the leader.
-async fn check(cluster: &ClusterAccess, key: String, is_surplus: bool, led: Duration) -> String {
+async fn reconcile(cluster: &ClusterAccess, key: String, is_surplus: bool, led: Duration) -> String {
     let checking = async {
         let state = cluster.state();
 
@@ -222,13 +222,19 @@ async fn check(cluster: &ClusterAccess, key: String, is_surplus: bool, led: Dura
         };
 
         drop(state);
-        let fate = orphans::fate(&stored.record, is_orphan, blob_age, Timestamp::now());
 
-        match (is_orphan && is_surplus).then_some(OrphanAction::Delete).or(fate) {
+        let action = if is_orphan && is_surplus {
+            Some(OrphanAction::Delete)
+        } else {
+            orphans::fate(&stored.record, is_orphan, blob_age, Timestamp::now())
+        };
+
+        match action {
             Some(OrphanAction::Mark) => stored.record.orphaned = Some(Timestamp::now()),
             Some(OrphanAction::Unmark) => stored.record.orphaned = None,
             Some(OrphanAction::Release) => {
-                (stored.record.image.nodes, stored.record.replaced) = Default::default()
+                stored.record.image.nodes.clear();
+                stored.record.replaced.clear();
             }
             Some(OrphanAction::Delete) => return stored.delete(cluster).await,
             None if orphans::release_replaced(&mut stored.record, blob_age, Timestamp::now()) => {}
@@ -258,6 +264,25 @@ fn next_nodes(recorded: &[String], mut complete: Vec<String>, emptied: &[String]
         .filter(|node| !emptied.contains(node))
         .cloned()
         .collect()
+}
+
+/// A node removes the blobs that no record assigns to it, so a wrong change of the nodes can lose an image.
+fn check_placement(before: &[String], after: &[String], complete_count: usize, emptied: &[String]) {
+    if complete_count >= COPIES {
+        assert_eq!(
+            after.len(),
+            COPIES,
+            "a repaired image has the wanted number of replicas"
+        );
+        return;
+    }
+
+    for node in before {
+        assert!(
+            after.contains(node) || emptied.contains(node),
+            "the replica on {node} is given up before it is replaced"
+        );
+    }
 }
 
 impl ReplicaSurvey {
@@ -325,7 +350,40 @@ impl ReplicaSurvey {
             .map(|(_, key)| key)
             .filter(|key| !self.surplus.contains(key));
 
-        checks.chain(self.surplus.difference(busy).cloned()).collect()
+        let due = checks.chain(self.surplus.difference(busy).cloned()).collect();
+
+        if cfg!(debug_assertions) {
+            self.check(&due, busy);
+        }
+
+        due
+    }
+
+    /// Asserts the invariants of the survey, and of the queue that it has produced.
+    fn check(&self, due: &VecDeque<String>, busy: &BTreeSet<String>) {
+        for (key, (stored, _)) in &self.images {
+            assert_eq!(*key, stored.key, "a record is filed under its own name");
+            assert!(
+                stored.record.blobs.is_empty(),
+                "the survey keeps the blobs of {key}"
+            );
+        }
+
+        for key in &self.surplus {
+            let is_marked = self
+                .images
+                .get(key)
+                .is_some_and(|(stored, _)| stored.record.orphaned.is_some());
+            assert!(is_marked, "{key} is surplus without being marked as an orphan");
+        }
+
+        let mut queued = BTreeSet::new();
+
+        for key in due {
+            assert!(self.images.contains_key(key), "{key} is due without a record");
+            assert!(!busy.contains(key), "{key} is due while its task runs");
+            assert!(queued.insert(key), "{key} is due twice");
+        }
     }
 
     fn is_ready(
@@ -371,5 +429,23 @@ mod tests {
                 words(expected)
             );
         }
+    }
+
+    #[test]
+    #[should_panic(expected = "the replica on b is given up before it is replaced")]
+    fn the_check_finds_a_replica_that_is_given_up_too_early() {
+        let before = ["a".to_owned(), "b".to_owned()];
+        let complete_count = 1;
+
+        check_placement(&before, &before[..1], complete_count, &[]);
+    }
+
+    #[test]
+    #[should_panic(expected = "web is surplus without being marked as an orphan")]
+    fn the_check_finds_a_surplus_record_that_is_no_orphan() {
+        let mut survey = ReplicaSurvey::default();
+        survey.surplus.insert("web".to_owned());
+
+        survey.check(&VecDeque::new(), &BTreeSet::new());
     }
 }

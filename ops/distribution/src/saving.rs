@@ -47,20 +47,22 @@ enum SaveImageError {
 /// Follows the schedule for as long as it is polled.
 pub(crate) async fn follow(cluster: &ClusterAccess, reports: &BackupRunner) {
     let mut known = ImageRecordCache::default();
-    let mut saver = None;
+    let mut task = None;
 
     loop {
         let seen = known.refresh(&cluster.state());
-        let result = step(cluster, (&known, &reports.known), &mut saver).await;
+        let result = step(cluster, &known, &reports.known, &mut task).await;
 
         let pause = match &result {
-            Ok(true) => saver
+            Ok(true) => task
                 .as_ref()
-                .map(|saver| saver.next_sweep.saturating_duration_since(Instant::now())),
+                .map(|task| task.next_sweep.saturating_duration_since(Instant::now())),
             Ok(false) | Err(_) => Some(RETRY),
         };
 
-        if let (None, Err(failure)) = (reports.images_failure(), &result) {
+        if let Err(failure) = &result
+            && reports.images_failure().is_none()
+        {
             tracing::warn!(
                 failure = failure.summary(),
                 "cannot back up the pushed images, retrying"
@@ -112,8 +114,9 @@ pub(crate) async fn save_manual(
 /// Returns whether all images are saved.
 async fn step<'a>(
     cluster: &'a ClusterAccess,
-    (known, destination): (&ImageRecordCache, &KnownDirectory),
-    saver: &mut Option<ImageBackupTask<'a>>,
+    known: &ImageRecordCache,
+    destination: &KnownDirectory,
+    task: &mut Option<ImageBackupTask<'a>>,
 ) -> Result<bool, Failure> {
     let state = cluster.state();
 
@@ -135,7 +138,7 @@ async fn step<'a>(
     drop(state);
 
     let Some((schedule, key)) = schedule.zip(key) else {
-        *saver = None;
+        *task = None;
         return Ok(true);
     };
 
@@ -145,14 +148,14 @@ async fn step<'a>(
     // The disk that comes back may lack what was saved.
     blocking(move || destination.check(&directory))
         .await
-        .inspect_err(|_| *saver = None)?;
+        .inspect_err(|_| *task = None)?;
 
-    let working = match saver.take().filter(|saver| saver.schedule == schedule) {
+    let working = match task.take().filter(|task| task.schedule == schedule) {
         Some(own) => own,
         None => ImageBackupTask::new(cluster, schedule, key).await?,
     };
 
-    let working = saver.insert(working);
+    let working = task.insert(working);
 
     if working.next_sweep <= Instant::now() {
         working.next_sweep = Instant::now() + working.schedule.sweep_every();

@@ -17,6 +17,13 @@ const SOCKET: &str = "/run/containerd/containerd.sock";
 /// Size of the messages of a program that are kept.
 const MESSAGES_BYTES_MAX: u64 = 64 << 10;
 
+#[derive(Debug, thiserror::Error)]
+#[error("containerd: {socket}: {error}")]
+struct ContainerdUnreachable {
+    socket: String,
+    error: io::Error,
+}
+
 /// A program that keeps images on this machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ContainerEngine {
@@ -103,9 +110,9 @@ pub(crate) fn export(
 
     for engine in engines {
         if *engine == ContainerEngine::Containerd
-            && let Err(reason) = reach_containerd()
+            && let Err(error) = reach_containerd()
         {
-            reasons.push(reason);
+            reasons.push(error.to_string());
             continue;
         }
 
@@ -140,7 +147,7 @@ pub(crate) fn export(
 }
 
 /// `ctr` would wait ten seconds for a socket that is absent, in each of its commands.
-fn reach_containerd() -> Result<(), String> {
+fn reach_containerd() -> Result<(), ContainerdUnreachable> {
     let own = std::env::var("CONTAINERD_ADDRESS")
         .ok()
         .filter(|address| !address.is_empty());
@@ -149,9 +156,13 @@ fn reach_containerd() -> Result<(), String> {
         .as_deref()
         .map_or(SOCKET, |address| address.trim_start_matches("unix://"));
 
-    UnixStream::connect(socket)
-        .map(drop)
-        .map_err(|error| format!("containerd: {socket}: {error}"))
+    match UnixStream::connect(socket) {
+        Ok(_) => Ok(()),
+        Err(error) => Err(ContainerdUnreachable {
+            socket: socket.to_owned(),
+            error,
+        }),
+    }
 }
 
 fn run(

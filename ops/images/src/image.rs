@@ -80,14 +80,33 @@ pub(crate) struct ImageReader<'a> {
     progress: &'a mut dyn FnMut(u64),
 }
 
+impl VerifiedImage {
+    /// Asserts what the verification guarantees, whatever the archive contains.
+    fn check(&self) {
+        assert!(
+            self.blobs.contains_key(&self.digest),
+            "the manifest or index is one of the blobs"
+        );
+        assert!(
+            self.omitted.len() <= OMITTED_MAX,
+            "the omitted platforms are bounded"
+        );
+
+        for digest in self.blobs.keys() {
+            assert!(
+                api_objects::images::is_digest(digest),
+                "a blob has the invalid digest {digest}"
+            );
+        }
+    }
+}
+
 impl<'a> ImageReader<'a> {
     pub(crate) fn new(files: &'a ArchiveFiles, progress: &'a mut dyn FnMut(u64)) -> Self {
-        let (added, digests) = Default::default();
-
         Self {
             files,
-            added,
-            digests,
+            added: BTreeMap::new(),
+            digests: BTreeMap::new(),
             document_bytes: 0,
             verified_bytes: 0,
             progress,
@@ -475,12 +494,18 @@ impl CollectedParts {
             }
         };
 
-        Ok(VerifiedImage {
+        let image = VerifiedImage {
             name,
             omitted,
             digest,
             blobs: self.blobs,
-        })
+        };
+
+        if cfg!(debug_assertions) {
+            image.check();
+        }
+
+        Ok(image)
     }
 
     fn omit(&mut self, platform: &str) {
@@ -567,4 +592,22 @@ fn unusable(what: &str) -> ArchiveError {
         format!("it has {what}"),
         "save the image with plain layers, or with gzip or zstd",
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    #[should_panic(expected = "the manifest or index is one of the blobs")]
+    fn the_check_finds_an_image_without_its_manifest() {
+        let image = VerifiedImage {
+            name: "web".to_owned(),
+            omitted: Vec::new(),
+            digest: digest_of(b"{}"),
+            blobs: BTreeMap::new(),
+        };
+
+        image.check();
+    }
 }

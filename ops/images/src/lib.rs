@@ -3,6 +3,17 @@
 //!
 //! An archive is untrusted. Nothing is unpacked, no file outside it is read, and the memory does not depend on its size. The crate
 //! defines no flags, and the caller provides the connection.
+//!
+//! A push has three steps: open an [`ImageArchive`], verify its images into [`VerifiedImage`]s, and give each to [`upload::push`].
+//!
+//! | Modules | Responsibility |
+//! |---|---|
+//! | `source`, `engine`, [`ctr`] | open the archive that the user names, or have a container engine export it |
+//! | `scan`, `compression`, `files` | list the entries of an archive, and read them by name |
+//! | `formats`, [`names`] | find the images in an archive, and their names |
+//! | `image` | collects the blobs of an image, and verifies their digests |
+//! | [`upload`] | sends the missing blobs, and commits the name |
+//! | `error` | the reasons for which an archive is refused |
 
 mod compression;
 pub mod ctr;

@@ -128,6 +128,10 @@ impl TarScanner<'_> {
             rest.map_err(|error| ArchiveError::Damaged(error.to_string()))?;
         }
 
+        if cfg!(debug_assertions) {
+            check_entries(&entries);
+        }
+
         Ok(ArchiveFiles::Tar(Arc::new(self.file), entries))
     }
 
@@ -200,6 +204,7 @@ impl TarScanner<'_> {
             }
         }
 
+        debug_assert_eq!(self.position, end, "the temporary file ends at the next header");
         Ok(())
     }
 
@@ -306,6 +311,41 @@ fn read_entries(
     Ok(Ok(()))
 }
 
+/// Asserts what bounds the memory, and what keeps each lookup inside the archive.
+fn check_entries(entries: &BTreeMap<String, ArchiveEntry>) {
+    assert!(entries.len() <= ENTRIES_MAX, "the number of entries is bounded");
+
+    let check_name = |name: &str| {
+        assert!(name.len() <= NAME_BYTES_MAX, "the name {name:?} is too long");
+        assert_eq!(
+            within("", name).as_deref(),
+            Some(name),
+            "a name is normalized and inside the archive"
+        );
+    };
+
+    for (name, entry) in entries {
+        check_name(name);
+
+        if let ArchiveEntry::Link(Some(target)) = entry {
+            check_name(target);
+        }
+    }
+}
+
 fn cut_off(size: u64) -> ArchiveError {
     ArchiveError::Damaged(format!("it is cut off after {size} bytes"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    #[should_panic(expected = "a name is normalized and inside the archive")]
+    fn the_check_finds_a_link_that_leaves_the_archive() {
+        let link = ArchiveEntry::Link(Some("../outside".to_owned()));
+
+        check_entries(&BTreeMap::from([("layer.tar".to_owned(), link)]));
+    }
 }

@@ -26,8 +26,8 @@ const PARALLEL_MAX: usize = 3;
 const PIECE_BYTES: u64 = 256 << 10;
 /// The time for which a request may make no progress. A server gives up on a silent client after a minute.
 const SILENCE_MAX: Duration = Duration::from_secs(120);
-/// The slowest copy between two nodes that a push waits for, in bytes per second.
-const COPY_RATE_MIN: u64 = 100_000;
+/// The slowest replication between two nodes that a push waits for, in bytes per second.
+const REPLICATION_RATE_MIN: u64 = 100_000;
 const PAUSE_MAX: Duration = Duration::from_secs(15);
 const REPORT_EVERY: Duration = Duration::from_millis(200);
 
@@ -111,9 +111,10 @@ pub async fn push(
 
         failures = if push.sent.len() > before { 1 } else { failures + 1 };
 
-        if failures > retries
-            || ![FailureCode::Unavailable as u8, FailureCode::TimedOut as u8].contains(&failure.code())
-        {
+        let is_temporary =
+            [FailureCode::Unavailable as u8, FailureCode::TimedOut as u8].contains(&failure.code());
+
+        if failures > retries || !is_temporary {
             return Err(failure);
         }
 
@@ -141,7 +142,7 @@ pub fn whole(bytes: Vec<u8>) -> UploadBody {
         .boxed_unsync()
 }
 
-impl<S: PushTransport> ImageUpload<'_, S> {
+impl<'a, S: PushTransport> ImageUpload<'a, S> {
     async fn attempt(
         &mut self,
         report: &mut dyn FnMut(PushStage<'_>),
@@ -172,7 +173,7 @@ impl<S: PushTransport> ImageUpload<'_, S> {
             .filter(|(digest, _)| upload.missing.contains(digest))
             .collect();
 
-        let total = missing.iter().map(|(_, blob)| blob.content.size).sum();
+        let total: u64 = missing.iter().map(|(_, blob)| blob.content.size).sum();
         let counters: Vec<_> = missing.iter().map(|_| Arc::new(AtomicU64::new(0))).collect();
 
         let transfers = missing
@@ -187,20 +188,19 @@ impl<S: PushTransport> ImageUpload<'_, S> {
         let mut transfers = stream::iter(transfers).buffer_unordered(PARALLEL_MAX);
 
         loop {
-            report(PushStage::Sending {
-                bytes: counters.iter().map(|counter| counter.load(Relaxed)).sum(),
-                total,
-            });
+            let bytes: u64 = counters.iter().map(|counter| counter.load(Relaxed)).sum();
+            debug_assert!(bytes <= total, "no blob is read beyond its verified size");
+            report(PushStage::Sending { bytes, total });
 
             match timeout(REPORT_EVERY, transfers.next()).await {
-                Ok(Some(digest)) => _ = self.sent.insert(digest?),
+                Ok(Some(digest)) => self.record_sent(digest?),
                 Ok(None) => break,
                 Err(_) => {}
             }
         }
 
         let size: u64 = begin.blobs.iter().map(|blob| blob.size).sum();
-        let patience = 5 * SILENCE_MAX + Duration::from_secs(size / COPY_RATE_MIN);
+        let patience = 5 * SILENCE_MAX + Duration::from_secs(size / REPLICATION_RATE_MIN);
         let query = [target[0], target[1], ("digest", image.digest.as_str())];
 
         let mut committing =
@@ -213,6 +213,15 @@ impl<S: PushTransport> ImageUpload<'_, S> {
                 return committed;
             }
         }
+    }
+
+    /// A blob may arrive twice, because a repeated attempt can get another node.
+    fn record_sent(&mut self, digest: &'a str) {
+        debug_assert!(
+            self.image.blobs.contains_key(digest),
+            "only blobs of the image are sent"
+        );
+        self.sent.insert(digest);
     }
 
     async fn post<T: DeserializeOwned>(
