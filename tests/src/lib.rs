@@ -1,5 +1,15 @@
-//! The basis of the black-box tests: clusters that are started as users start them, kubectl in several versions, and
-//! output in which variable parts are masked.
+//! The library of the black-box tests, which start Kontiki as users do and use only its API and its command line.
+//!
+//! Most tests start a [`cluster::DevServer`] or a [`server::ServerProcess`], send requests with [`api`], and [`wait`] for the result.
+//!
+//! | Modules | Responsibility |
+//! |---|---|
+//! | [`cluster`], [`server`], [`local`], [`upstream`] | start a control plane, a cluster with nodes, or upstream's for comparison |
+//! | [`hosts`], [`disk`] | networks that can be partitioned, and disks that can lose power or become full |
+//! | [`api`], [`recorded`] | send requests, and provide objects of every kind |
+//! | [`transcript`], [`mask`] | run the commands of a story, and mask the output that differs between runs |
+//! | [`ledger`], [`audit`], [`meter`] | find lost writes and refused writes, and measure CPU time and memory |
+//! | [`process`], [`python`], [`random`], [`wait`] | background programs, tests in Python, seeds, and polling |
 
 #![allow(
     missing_docs,

@@ -1,8 +1,13 @@
 //! Runs clients against a cluster with faults, records what they see, and checks the whole history.
 //!
-//! The [`workload`]s reach a [`cluster`] through a [`client`] and write a [`history`], which is the only input of
-//! [`check`] and of the [`report`]. [`play`] runs the phases of a run. The cluster is a [`testbed`] of real processes, on which
-//! the [`nemesis`] installs the faults of a [`plan`], or the simulated control plane of the crate `chaos`.
+//! Start at [`run`]. A run has these steps, whose phases [`play`] executes:
+//!
+//! 1. A [`plan`] lists the faults.
+//! 2. The [`workload`]s send requests to a [`cluster`] through a [`client`], and record them in a [`history`].
+//! 3. Meanwhile, the [`nemesis`] installs the faults.
+//! 4. [`check`] and the [`report`] read the history, which is their only input.
+//!
+//! The cluster is a [`testbed`] of real processes, or the simulated control plane of the crate `chaos`.
 //!
 //! This crate depends on no part of Kontiki. It knows only the Kubernetes API and the command line.
 
