@@ -1,28 +1,42 @@
 //! Files in the configuration of other programs.
 
+use std::io::Write as _;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::{fs, io};
 
 /// Writes a file unless it has this text, and returns whether it did. The other program never reads a part of it.
-pub(super) fn write(path: &str, text: &str) -> io::Result<bool> {
+pub(super) async fn write(path: &str, text: &str) -> io::Result<bool> {
     if fs::read_to_string(path).is_ok_and(|present| present == text) {
         return Ok(false);
     }
 
-    let next = format!("{path}.next");
+    let owned_path = path.to_owned();
+    let owned_text = text.to_owned();
+    let task = tokio::task::spawn_blocking(move || replace(&owned_path, &owned_text));
 
-    let written = Path::new(path)
-        .parent()
-        .map_or(Ok(()), fs::create_dir_all)
-        .and_then(|()| fs::write(&next, text))
-        // systemd-networkd does not run as root.
-        .and_then(|()| fs::set_permissions(&next, fs::Permissions::from_mode(0o644)))
-        .and_then(|()| fs::rename(&next, path));
+    match task.await? {
+        Ok(()) => Ok(true),
+        Err(error) => Err(io::Error::new(
+            error.kind(),
+            format!("cannot write {path}: {error}"),
+        )),
+    }
+}
 
-    written
-        .map(|()| true)
-        .map_err(|error| io::Error::new(error.kind(), format!("cannot write {path}: {error}")))
+/// Blocks until the disk has the file.
+fn replace(path: &str, text: &str) -> io::Result<()> {
+    // An earlier version may have left its temporary file.
+    let _ = fs::remove_file(format!("{path}.next"));
+
+    let path = Path::new(path);
+    fs::create_dir_all(durable::directory_of(path))?;
+
+    durable::write_with(path, durable::PUBLIC, |file| {
+        // The umask must not apply, because systemd-networkd does not run as root.
+        file.set_permissions(fs::Permissions::from_mode(durable::PUBLIC))?;
+        file.write_all(text.as_bytes())
+    })
 }
 
 /// Removes a file, and returns whether it existed.

@@ -51,7 +51,9 @@ impl Firewalld {
         let rules = policies::rules(&allowed.pods, &allowed.hosts.clone().unwrap_or_else(known));
 
         for ((name, egress), rules) in POLICIES.iter().zip(&rules) {
-            files::write(&path(name), &policies::file(egress, rules)).map_err(failed)?;
+            files::write(&path(name), &policies::file(egress, rules))
+                .await
+                .map_err(failed)?;
         }
 
         if self
@@ -171,7 +173,7 @@ fn unsaved(setting: &str) -> HostFault {
 async fn set_rules(rules: &[Vec<RichRule>; 2]) -> io::Result<bool> {
     for ((name, _), rules) in POLICIES.iter().zip(rules) {
         let listed = match call(&["--policy", name, "--list-rich-rules"]).await {
-            Err(error) if error.to_string().contains("INVALID_POLICY") => return Ok(false),
+            Err(error) if is_unknown_policy(&error) => return Ok(false),
             listed => listed?,
         };
 
@@ -193,12 +195,17 @@ async fn set_rules(rules: &[Vec<RichRule>; 2]) -> io::Result<bool> {
     Ok(true)
 }
 
+/// `firewall-cmd` names the cause of a failure in its output, which the error quotes.
+fn is_unknown_policy(error: &io::Error) -> bool {
+    error.to_string().contains("INVALID_POLICY")
+}
+
 /// Returns the running zones, and a setting that differs from the permanent ones.
 async fn compare() -> io::Result<(String, Option<String>)> {
     // firewalld notices a removed file after some seconds. A list of the policies that is under way then fails.
     for _ in POLICIES {
         match compare_once().await {
-            Err(error) if error.to_string().contains("INVALID_POLICY") => {}
+            Err(error) if is_unknown_policy(&error) => {}
             result => return result,
         }
     }

@@ -103,15 +103,14 @@ pub(super) async fn remove() -> io::Result<()> {
 
 impl NetworkDaemon {
     async fn configure(&self, texts: &[String]) -> io::Result<()> {
+        if !Path::new(self.sign).exists() {
+            return Ok(());
+        }
+
         let mut has_changed = false;
 
-        for (file, text) in self
-            .files
-            .iter()
-            .zip(texts)
-            .filter(|_| Path::new(self.sign).exists())
-        {
-            has_changed |= files::write(file, &format!("{HEAD}{text}"))?;
+        for (file, text) in self.files.iter().zip(texts) {
+            has_changed |= files::write(file, &format!("{HEAD}{text}")).await?;
         }
 
         if has_changed {
