@@ -1,4 +1,4 @@
-//! Reads the annotations of ingress-nginx. `access` and `traffic` take those that they apply from a [`AnnotationReader`], which reports all
+//! Reads the annotations of ingress-nginx. `access` and `traffic` take those that they apply from an [`AnnotationReader`], which reports all
 //! that are invalid or left over. If such an annotation protects, the rules of the Ingress answer 503.
 //!
 //! Upstream: `k8s.io/ingress-nginx/internal/ingress/annotations`.
@@ -77,12 +77,19 @@ pub struct IngressAnnotations {
     pub app_root: Option<String>,
 }
 
+/// Why one annotation is not applied.
+pub struct AnnotationWarning {
+    /// The full name, with its prefix.
+    pub annotation: String,
+    pub problem: PlanProblem,
+}
+
 /// The annotations of other controllers on one Ingress.
 pub struct AnnotationReader<'a> {
     pub ingress: &'a UntypedObject,
     unread: BTreeMap<&'a str, &'a str>,
     /// Those about protecting annotations come first.
-    pub warnings: Vec<PlanProblem>,
+    pub warnings: Vec<AnnotationWarning>,
     /// Whether a protecting annotation is not applied.
     pub lacks_protection: bool,
 }
@@ -198,36 +205,35 @@ impl<'a> AnnotationReader<'a> {
     /// Reports the unread annotations without closing any rule.
     pub fn ignore_unread(&mut self, why: &str) {
         for (name, value) in std::mem::take(&mut self.unread) {
-            let at = if protects(name, value) {
-                0
-            } else {
-                self.warnings.len()
+            let warning = AnnotationWarning {
+                annotation: name.to_owned(),
+                problem: ("IgnoredAnnotation", format!("{name} has no effect; {why}")),
             };
 
-            self.lacks_protection |= protects(name, value);
-
-            self.warnings
-                .insert(at, ("IgnoredAnnotation", format!("{name} has no effect; {why}")));
+            if protects(name, value) {
+                self.lacks_protection = true;
+                self.warnings.insert(0, warning);
+            } else {
+                self.warnings.push(warning);
+            }
         }
     }
 
     fn report(&mut self, reason: &'static str, name: &str, closes: bool, what: &str) {
-        if !closes {
-            return self
-                .warnings
-                .push((reason, format!("{name} has no effect, because it {what}")));
+        let warning = |message| AnnotationWarning {
+            annotation: name.to_owned(),
+            problem: (reason, message),
+        };
+
+        if closes {
+            let fix = format!("To serve it without this protection, list the annotation in {IGNORED}");
+            let message = format!("this Ingress answers 503, because {name} {what}. {fix}");
+            self.lacks_protection = true;
+            self.warnings.insert(0, warning(message));
+        } else {
+            let message = format!("{name} has no effect, because it {what}");
+            self.warnings.push(warning(message));
         }
-
-        self.lacks_protection = true;
-        let fix = format!("To serve it without this protection, list the annotation in {IGNORED}");
-
-        self.warnings.insert(
-            0,
-            (
-                reason,
-                format!("this Ingress answers 503, because {name} {what}. {fix}"),
-            ),
-        );
     }
 }
 

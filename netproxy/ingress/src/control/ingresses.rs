@@ -9,7 +9,7 @@ use json_tree::{Value, json};
 use netproxy::model::INGRESS_NAMESPACE;
 use netproxy::views::{UntypedObject, items, text};
 
-use super::annotations::{AnnotationReader, IngressAnnotations, traffic};
+use super::annotations::{AnnotationReader, AnnotationWarning, IngressAnnotations, traffic};
 use super::budget::{self, ConfigBudget};
 use super::claims::wildcard;
 use super::context::{PlanContext, PlanInputKind};
@@ -192,28 +192,34 @@ pub fn ingress(context: &PlanContext<'_>, ingress: &UntypedObject) -> ConfigPlan
 }
 
 /// The recorder merges ten events with one reason and different messages, so the last warning of a long list names the rest.
-fn summarized(mut warnings: Vec<PlanProblem>) -> Vec<PlanProblem> {
+fn summarized(mut warnings: Vec<AnnotationWarning>) -> Vec<PlanProblem> {
     const SINGLE_MAX: usize = 8;
 
-    if warnings.len() > SINGLE_MAX + 1 {
-        let rest = warnings.split_off(SINGLE_MAX);
+    let rest = if warnings.len() > SINGLE_MAX + 1 {
+        warnings.split_off(SINGLE_MAX)
+    } else {
+        Vec::new()
+    };
+    let mut problems: Vec<PlanProblem> = warnings.into_iter().map(|warning| warning.problem).collect();
 
-        let names: Vec<_> = rest
-            .iter()
-            .filter_map(|(_, why)| why.split_once('/')?.1.split(' ').next())
-            .collect();
+    if !rest.is_empty() {
+        let mut names = Vec::new();
 
-        warnings.push((
-            "IgnoredAnnotation",
-            format!(
-                "{} further annotations are not applied: {:.900}",
-                rest.len(),
-                names.join(", ")
-            ),
-        ));
+        for warning in &rest {
+            if let Some((_prefix, name)) = warning.annotation.split_once('/') {
+                names.push(name);
+            }
+        }
+
+        let message = format!(
+            "{} further annotations are not applied: {:.900}",
+            rest.len(),
+            names.join(", ")
+        );
+        problems.push(("IgnoredAnnotation", message));
     }
 
-    warnings
+    problems
 }
 
 /// The warning for an Ingress whose class does not exist.
@@ -274,7 +280,7 @@ struct IngressCompiler<'a> {
     siblings: rules::SiblingIngresses,
     /// Whether all rules answer 503.
     is_closed: bool,
-    annotation_warnings: Vec<PlanProblem>,
+    annotation_warnings: Vec<AnnotationWarning>,
     /// The hosts that are left out because other namespaces have them.
     refused: BTreeSet<&'a str>,
     warnings: Vec<PlanProblem>,
