@@ -1,6 +1,9 @@
 //! The proxy's model: for every Service port the frontends (the addresses and ports that clients use) and the backends
 //! behind each.
 //!
+//! Start at [`ServiceModel`], which takes each [`Service`] with its [`SliceEndpoints`] and returns a [`Frontend`] for each port
+//! and address family.
+//!
 //! The model is pure. A change of one Service or of one of its EndpointSlices recomputes only that Service.
 //!
 //! Upstream: `pkg/proxy`.
@@ -27,6 +30,10 @@ pub use limits::{limited, weight_of_slice};
 pub use openings::{BALANCER_ADDRESSES, BalancerAddress, NodeExposure, OpenRanges};
 pub use range::IpRange;
 pub use state::{ServiceExposure, ServiceModel};
+
+/// Debug builds check a whole structure after each change while it has at most this many entries. Beyond that, the checks would
+/// make the time to load a cluster quadratic.
+pub(crate) const CHECKED_SIZE_MAX: usize = 64;
 
 /// The namespace and name of a Service.
 #[allow(missing_docs, reason = "the field names say everything")]
@@ -81,7 +88,7 @@ pub enum IpFamily {
 }
 
 impl IpFamily {
-    /// The family of an address.
+    /// An IPv4 address that is mapped into IPv6 counts as IPv6.
     pub fn of(address: IpAddr) -> Self {
         if address.is_ipv4() { Self::V4 } else { Self::V6 }
     }
@@ -90,7 +97,7 @@ impl IpFamily {
 /// The fields of a Service that the proxy uses. Headless and ExternalName Services have no such value.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub struct Service {
-    /// The Service's namespace and name.
+    /// Its EndpointSlices refer to the Service by this.
     pub id: ServiceId,
     /// The cluster IPs, at most one per family.
     pub cluster: Vec<IpAddr>,
@@ -108,7 +115,7 @@ pub struct Service {
     pub health_port: Option<u16>,
     /// The sources that may send to the load balancer's IPs; empty allows all.
     pub source_ranges: Vec<IpRange>,
-    /// The Service's ports.
+    /// Each port gets one frontend for each family of `cluster`.
     pub ports: Vec<ServicePort>,
     /// How long connections of one client go to the same backend; `None` disables affinity.
     pub affinity: Option<Duration>,
@@ -124,7 +131,7 @@ pub struct Service {
 pub struct ServicePort {
     /// The port's name; empty if the Service has a single unnamed port.
     pub name: String,
-    /// The transport protocol.
+    /// Two ports can have the same number if their protocols differ.
     pub protocol: Protocol,
     /// The port number at the Service's addresses.
     pub port: u16,
@@ -162,13 +169,13 @@ impl SourceRestriction {
 /// One Service port in one address family, with everything that `compile` needs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Frontend {
-    /// The Service's namespace and name.
+    /// The Service that the frontend belongs to.
     pub service: ServiceId,
-    /// The Service's port.
+    /// It lacks its node port if the hosts need that number, or if the ingress proxy listens on it.
     pub port: ServicePort,
     /// The family of all addresses in this frontend.
     pub family: IpFamily,
-    /// The cluster IPs.
+    /// The cluster IPs, without those that belong to a host or to another Service.
     pub cluster: Vec<IpAddr>,
     /// The external IPs and the load balancer's IPs.
     pub external: Vec<IpAddr>,

@@ -1,6 +1,6 @@
-//! The ways to implement Services in the kernel. A plane records what the kernel has and turns changes into commands.
+//! Implements Services in the kernel, with IPVS or with nftables. A proxier records what the kernel has and turns changes into commands.
 //!
-//! A plane makes no decisions: `compile` computes what the kernel must have, and `kernel` communicates with it.
+//! A proxier makes no decisions: `compile` computes what the kernel must have, and `kernel` communicates with it.
 //!
 //! Upstream: `pkg/proxy/ipvs`, `pkg/proxy/nftables`.
 
@@ -20,7 +20,7 @@ use crate::model::Frontend;
 ///
 /// After an error, the state of the kernel is unknown and the caller has to call `reset` before anything else.
 pub trait Proxier: Send {
-    /// Whether the plane has an nftables table and uses connection tracking. One that only simulates a kernel does not.
+    /// Whether the proxier has an nftables table and uses connection tracking. One that only simulates a kernel does not.
     const HAS_TABLE: bool = true;
 
     /// Replaces everything that the kernel has by the `fixed` frontends, which belong to no Service object, and by the
@@ -64,28 +64,33 @@ pub trait Proxier: Send {
     fn sent_bytes(&self) -> u64;
 }
 
-/// Whether the kernel has exactly what a plane recorded. It does not while a command runs or after one has failed.
-#[derive(Debug, Default)]
-struct InSync(bool);
+/// Whether the kernel has exactly what a proxier recorded.
+#[derive(Debug, Default, PartialEq, Eq)]
+enum KernelState {
+    /// No reset has succeeded yet, a command is running, or one has failed.
+    #[default]
+    Unknown,
+    InSync,
+}
 
-impl InSync {
+impl KernelState {
     /// Begins to change what the kernel has. `confirm` has to follow when the kernel has accepted all commands.
     fn begin(&mut self) {
         assert!(
-            self.0,
-            "the kernel's state is known when a change begins: a plane is reset first and after an error"
+            *self == Self::InSync,
+            "the kernel's state is known when a change begins: a proxier is reset first and after an error"
         );
 
-        self.0 = false;
+        *self = Self::Unknown;
     }
 
-    /// Begins to replace all that the kernel has.
+    /// Begins to replace all that the kernel has, which is possible in any state.
     fn begin_reset(&mut self) {
-        self.0 = false;
+        *self = Self::Unknown;
     }
 
     fn confirm(&mut self) {
-        assert!(!self.0, "each confirmation belongs to one change");
-        self.0 = true;
+        assert!(*self == Self::Unknown, "each confirmation belongs to one change");
+        *self = Self::InSync;
     }
 }

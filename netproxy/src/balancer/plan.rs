@@ -100,7 +100,7 @@ pub fn plan(
         .chain(foreign.iter().flat_map(|service| present(service)))
         .collect();
 
-    let mut taken = BalancerAllocations {
+    let mut allocations = BalancerAllocations {
         inputs,
         reserved,
         holders: BTreeMap::new(),
@@ -109,16 +109,23 @@ pub fn plan(
 
     for service in services.iter().copied() {
         for address in present(service) {
-            if taken.obstacle(service, address).is_none() {
-                taken.hold(service, address);
+            if allocations.obstacle(service, address).is_none() {
+                allocations.hold(service, address);
             }
         }
     }
 
-    services
-        .into_iter()
-        .map(|service| (service.metadata.key(), taken.assign(service)))
-        .collect()
+    let mut assignments = BTreeMap::new();
+
+    for service in services {
+        assignments.insert(service.metadata.key(), allocations.assign(service));
+    }
+
+    if cfg!(debug_assertions) {
+        allocations.check();
+    }
+
+    assignments
 }
 
 struct BalancerAllocations<'a> {
@@ -130,6 +137,38 @@ struct BalancerAllocations<'a> {
 }
 
 impl<'a> BalancerAllocations<'a> {
+    /// Asserts that each Service may have the address of the pool that it got. It takes no longer than the plan did.
+    fn check(&self) {
+        for (address, holders) in &self.holders {
+            assert!(
+                self.inputs.pool.contains(*address),
+                "an assigned address is in the pool: {address}"
+            );
+            assert!(
+                !self.reserved.contains(address),
+                "an assigned address is not reserved: {address}"
+            );
+            assert!(
+                !self.inputs.occupied.contains(address),
+                "no other machine has an assigned address: {address}"
+            );
+            assert!(
+                holders.len() <= HOLDERS_MAX,
+                "an address has a limited number of Services: {address}"
+            );
+
+            for (index, service) in holders.values().enumerate() {
+                for other in holders.values().take(index) {
+                    let obstacle = sharing::obstacle(service, other, *address);
+                    assert_eq!(
+                        obstacle, None,
+                        "the Services at an address may share it: {address}"
+                    );
+                }
+            }
+        }
+    }
+
     fn assign(&mut self, service: &'a UntypedObject) -> BalancerAssignment {
         let mut all = Vec::new();
 
@@ -288,28 +327,75 @@ mod tests {
 
     use super::*;
 
-    /// Each Service is `PORT`, `PORT=OUR_ADDRESS`, `PORT!FOREIGN_ADDRESS` or `PORT?WANTED_ADDRESS`. Options follow after `+`.
-    fn check(pool: &str, services: &str, right: &str) {
-        let services = services.split(' ').enumerate().map(|(index, words)| {
-            let (words, options) = words.split_once('+').unwrap_or((words, ""));
-            let (port, address) = words.split_once(['=', '!', '?']).unwrap_or((words, ""));
-            let mut service = UntypedObject::default();
-            service.metadata.name = index.to_string();
-            service.spec = json!({"ipFamilies": ["IPv4"], "ports": [{"protocol": "TCP", "port": port.parse::<u16>().ok()}]});
+    /// Builds a Service of type LoadBalancer with one port.
+    struct TestService(UntypedObject);
 
-            if words.contains('?') {
-                service.spec["loadBalancerIP"] = address.into();
-            } else if !address.is_empty() {
-                service.status = json!({"loadBalancer": {"ingress": [{"ip": address}]}});
-            }
+    fn tcp(port: u16) -> TestService {
+        service("TCP", port)
+    }
 
-            if words.contains('=') {
-                service.status["conditions"] = json!([{"type": BALANCER_CONDITION, "message": format!("assigned {address}")}]);
-            }
+    fn udp(port: u16) -> TestService {
+        service("UDP", port)
+    }
 
-            options.split_terminator('+').for_each(|option| set(&mut service, option));
-            Arc::new(service)
-        });
+    fn service(protocol: &str, port: u16) -> TestService {
+        let spec = json!({"ipFamilies": ["IPv4"], "ports": [{"protocol": protocol, "port": port}]});
+        TestService(UntypedObject {
+            spec,
+            ..UntypedObject::default()
+        })
+    }
+
+    impl TestService {
+        fn wanting(mut self, address: &str) -> Self {
+            self.0.spec["loadBalancerIP"] = address.into();
+            self
+        }
+
+        fn assigned_by_another_balancer(mut self, address: &str) -> Self {
+            self.0.status = json!({"loadBalancer": {"ingress": [{"ip": address}]}});
+            self
+        }
+
+        fn assigned(self, address: &str) -> Self {
+            let mut service = self.assigned_by_another_balancer(address);
+            let message = format!("assigned {address}");
+            service.0.status["conditions"] = json!([{"type": BALANCER_CONDITION, "message": message}]);
+            service
+        }
+
+        fn sharing_key(mut self, key: &str) -> Self {
+            self.0
+                .metadata
+                .annotations
+                .insert("metallb.io/allow-shared-ip".into(), key.into());
+            self
+        }
+
+        fn in_namespace(mut self, namespace: &str) -> Self {
+            self.0.metadata.namespace = namespace.into();
+            self
+        }
+
+        fn local_to_app(mut self, app: &str) -> Self {
+            self.0.spec["externalTrafficPolicy"] = "Local".into();
+            self.0.spec["selector"] = json!({"app": app});
+            self
+        }
+    }
+
+    const NO_POOL: &str = "";
+
+    /// `expected` has the address of each of our Services, or the reason why it has none.
+    #[track_caller]
+    fn check(pool: &str, services: Vec<TestService>, expected: &[&str]) {
+        let services = services
+            .into_iter()
+            .enumerate()
+            .map(|(index, TestService(mut service))| {
+                service.metadata.name = index.to_string();
+                Arc::new(service)
+            });
 
         let nodes = [Arc::new(Node {
             addresses: vec![[192, 0, 2, 1].into()],
@@ -329,89 +415,138 @@ mod tests {
         let shown = outcomes
             .map(|outcome| outcome.map_or_else(|(reason, _)| reason.to_owned(), |all| all[0].0.to_string()));
 
-        assert_eq!(shown.collect::<Vec<_>>().join(" "), right);
-    }
-
-    fn set(UntypedObject { metadata, spec, .. }: &mut UntypedObject, option: &str) {
-        match option.split_once(':') {
-            Some(("key", key)) => drop(
-                metadata
-                    .annotations
-                    .insert("metallb.io/allow-shared-ip".into(), key.into()),
-            ),
-            Some(("in", namespace)) => metadata.namespace = namespace.into(),
-            Some(("local", app)) => {
-                spec["externalTrafficPolicy"] = "Local".into();
-                spec["selector"] = json!({"app": app});
-            }
-            _ => spec["ports"][0]["protocol"] = option.into(),
-        }
+        assert_eq!(shown.collect::<Vec<_>>(), expected);
     }
 
     #[test]
     fn services_share_an_address_if_both_ask_and_nothing_collides() {
-        check("", "53 53+UDP", "192.0.2.1 192.0.2.1");
+        check(NO_POOL, vec![tcp(53), udp(53)], &["192.0.2.1", "192.0.2.1"]);
 
-        for (services, right) in [
-            ("53 53+UDP", "@4 @5"),
-            ("53?@6 53?@6+UDP 53?@6+UDP", "@6 @6 AddressUnavailable"),
-            ("53=@6 53?@6+UDP", "@6 AddressUnavailable"),
-            ("53?@6 54?@6+in:other", "@6 AddressUnavailable"),
-            (
-                "53?@6+in:kontiki-ingress 54?@6+in:kontiki-ingress",
-                "@6 AddressUnavailable",
-            ),
-            (
-                "53=@6+key:a 53+UDP+key:a 54+key:b 55+key:a+in:other",
-                "@6 @6 @4 @5",
-            ),
-            ("53=@6+key:a 54=@6+key:a 53=@6+key:a 55=@7+key:a", "@6 @6 @7 @7"),
-            ("53!@4+key:a 54+key:a", "@5"),
-            (
-                "53+key:a+local:x 54+key:a+local:x 55+key:a+local:y 56+key:a",
-                "@4 @4 @5 @6",
-            ),
-        ] {
-            check(
-                "192.0.2.4/30",
-                &services.replace('@', "192.0.2."),
-                &right.replace('@', "192.0.2."),
-            );
-        }
+        let pool = "192.0.2.4/30";
+
+        check(pool, vec![tcp(53), udp(53)], &["192.0.2.4", "192.0.2.5"]);
+
+        check(
+            pool,
+            vec![
+                tcp(53).wanting("192.0.2.6"),
+                udp(53).wanting("192.0.2.6"),
+                udp(53).wanting("192.0.2.6"),
+            ],
+            &["192.0.2.6", "192.0.2.6", "AddressUnavailable"],
+        );
+
+        check(
+            pool,
+            vec![tcp(53).assigned("192.0.2.6"), udp(53).wanting("192.0.2.6")],
+            &["192.0.2.6", "AddressUnavailable"],
+        );
+
+        check(
+            pool,
+            vec![
+                tcp(53).wanting("192.0.2.6"),
+                tcp(54).wanting("192.0.2.6").in_namespace("other"),
+            ],
+            &["192.0.2.6", "AddressUnavailable"],
+        );
+
+        check(
+            pool,
+            vec![
+                tcp(53).wanting("192.0.2.6").in_namespace("kontiki-ingress"),
+                tcp(54).wanting("192.0.2.6").in_namespace("kontiki-ingress"),
+            ],
+            &["192.0.2.6", "AddressUnavailable"],
+        );
+
+        check(
+            pool,
+            vec![
+                tcp(53).assigned("192.0.2.6").sharing_key("a"),
+                udp(53).sharing_key("a"),
+                tcp(54).sharing_key("b"),
+                tcp(55).sharing_key("a").in_namespace("other"),
+            ],
+            &["192.0.2.6", "192.0.2.6", "192.0.2.4", "192.0.2.5"],
+        );
+
+        check(
+            pool,
+            vec![
+                tcp(53).assigned("192.0.2.6").sharing_key("a"),
+                tcp(54).assigned("192.0.2.6").sharing_key("a"),
+                tcp(53).assigned("192.0.2.6").sharing_key("a"),
+                tcp(55).assigned("192.0.2.7").sharing_key("a"),
+            ],
+            &["192.0.2.6", "192.0.2.6", "192.0.2.7", "192.0.2.7"],
+        );
+
+        check(
+            pool,
+            vec![
+                tcp(53).assigned_by_another_balancer("192.0.2.4").sharing_key("a"),
+                tcp(54).sharing_key("a"),
+            ],
+            &["192.0.2.5"],
+        );
+
+        check(
+            pool,
+            vec![
+                tcp(53).sharing_key("a").local_to_app("x"),
+                tcp(54).sharing_key("a").local_to_app("x"),
+                tcp(55).sharing_key("a").local_to_app("y"),
+                tcp(56).sharing_key("a"),
+            ],
+            &["192.0.2.4", "192.0.2.4", "192.0.2.5", "192.0.2.6"],
+        );
     }
 
     #[test]
     fn a_port_of_the_nodes_has_one_user() {
         check(
-            "",
-            "80 81 80 22",
-            "192.0.2.1 192.0.2.1 PortUnavailable PortUnavailable",
+            NO_POOL,
+            vec![tcp(80), tcp(81), tcp(80), tcp(22)],
+            &["192.0.2.1", "192.0.2.1", "PortUnavailable", "PortUnavailable"],
         );
 
-        check("", "443", "PortUnavailable");
-        check("2001:db8::/64", "80 80=192.0.2.1", "PortUnavailable 192.0.2.1");
+        check(NO_POOL, vec![tcp(443)], &["PortUnavailable"]);
+        check(
+            "2001:db8::/64",
+            vec![tcp(80), tcp(80).assigned("192.0.2.1")],
+            &["PortUnavailable", "192.0.2.1"],
+        );
     }
 
     #[test]
     fn an_address_of_the_pool_has_one_user() {
         check(
             "192.0.2.0/30",
-            "22 22=192.0.2.2 22",
-            "192.0.2.3 192.0.2.2 PoolExhausted",
+            vec![tcp(22), tcp(22).assigned("192.0.2.2"), tcp(22)],
+            &["192.0.2.3", "192.0.2.2", "PoolExhausted"],
         );
 
-        check("192.0.2.5 - 192.0.2.6\r\n", "80 80!192.0.2.5", "192.0.2.6");
+        check(
+            "192.0.2.5 - 192.0.2.6\r\n",
+            vec![tcp(80), tcp(80).assigned_by_another_balancer("192.0.2.5")],
+            &["192.0.2.6"],
+        );
 
         check(
             "192.0.2.5,192.0.2.6",
-            "80=192.0.2.5 80=192.0.2.5",
-            "192.0.2.5 192.0.2.6",
+            vec![tcp(80).assigned("192.0.2.5"), tcp(80).assigned("192.0.2.5")],
+            &["192.0.2.5", "192.0.2.6"],
         );
 
         check(
             "192.0.2.4/30",
-            "80?192.0.2.7 80?192.0.2.7 80=192.0.2.99",
-            "192.0.2.7 AddressUnavailable 192.0.2.4",
+            vec![
+                tcp(80).wanting("192.0.2.7"),
+                tcp(80).wanting("192.0.2.7"),
+                tcp(80).assigned("192.0.2.99"),
+            ],
+            &["192.0.2.7", "AddressUnavailable", "192.0.2.4"],
         );
     }
 
@@ -420,5 +555,29 @@ mod tests {
         for pool in ["x", "192.0.2.9-192.0.2.1", "192.0.2.1-::1", "192.0.2.0/33"] {
             assert!(AddressPool::parse(pool).is_err_and(|why| why.contains(pool)));
         }
+    }
+
+    #[test]
+    #[should_panic(expected = "an assigned address is in the pool")]
+    fn the_check_finds_an_address_outside_the_pool() {
+        let TestService(service) = tcp(80);
+
+        let inputs = BalancerInputs {
+            pool: &AddressPool::parse("192.0.2.4/30").expect("a pool"),
+            occupied: &BTreeSet::new(),
+            nodes: &[],
+            server_ports: &[],
+            backends: &|_| BTreeSet::new(),
+        };
+
+        let mut allocations = BalancerAllocations {
+            inputs: &inputs,
+            reserved: BTreeSet::new(),
+            holders: BTreeMap::new(),
+            ports: BTreeMap::new(),
+        };
+        allocations.hold(&service, [192, 0, 2, 99].into());
+
+        allocations.check();
     }
 }

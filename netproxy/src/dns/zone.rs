@@ -1,6 +1,8 @@
 //! The DNS names of Services and their endpoints, as defined by version 1.1 of the Kubernetes DNS specification. This
 //! module is pure: it maps a question to an answer.
 
+mod check;
+
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -163,8 +165,11 @@ impl DnsZone {
 
     /// Adds or removes a namespace. One with Services exists in any case.
     pub fn set_namespace(&mut self, name: &str, exists: bool) {
-        self.namespaces.remove(name);
-        self.namespaces.extend(exists.then(|| name.to_owned()));
+        if exists {
+            self.namespaces.insert(name.to_owned());
+        } else {
+            self.namespaces.remove(name);
+        }
     }
 
     /// Adds or replaces the records of a Service; `None` removes them.
@@ -190,6 +195,10 @@ impl DnsZone {
             }
 
             self.services.insert(id.clone(), records);
+        }
+
+        if cfg!(debug_assertions) && self.is_small() {
+            self.check();
         }
     }
 
@@ -226,6 +235,10 @@ impl DnsZone {
                 .insert(slice.to_owned(), endpoints);
         } else if self.endpoints.get(id).is_some_and(BTreeMap::is_empty) {
             self.endpoints.remove(id);
+        }
+
+        if cfg!(debug_assertions) && self.is_small() {
+            self.check();
         }
     }
 

@@ -30,9 +30,9 @@ impl NamespaceBudgets {
         let budget = self.0.entry(namespace.to_owned()).or_default();
         budget.remove(name);
 
-        weight
-            .into_iter()
-            .for_each(|weight| budget.insert(name, weight.min(WEIGHT_MAX / 2)));
+        if let Some(weight) = weight {
+            budget.insert(name, weight.min(WEIGHT_MAX / 2));
+        }
 
         let mut changed = budget.balance();
         changed.insert(name.to_owned());
@@ -60,9 +60,48 @@ impl NamespaceBudgets {
             .zip(first)
             .is_some_and(|(weight, first)| (*weight, name) >= first)
     }
+
+    /// Asserts the invariants. It takes time in proportion to all objects.
+    pub(super) fn check(&self) {
+        for budget in self.0.values() {
+            budget.check();
+        }
+    }
 }
 
 impl NamespaceBudget {
+    fn check(&self) {
+        assert!(
+            !self.weights.is_empty(),
+            "a namespace without objects has no budget"
+        );
+        assert_eq!(
+            self.served.len() + self.left_out.len(),
+            self.weights.len(),
+            "each object is served or left out"
+        );
+
+        for (weight, name) in self.served.iter().chain(&self.left_out) {
+            assert_eq!(
+                self.weights.get(name),
+                Some(weight),
+                "an object is sorted by its present weight"
+            );
+        }
+
+        let total: usize = self.served.iter().map(|(weight, _)| weight).sum();
+        assert_eq!(self.total, total, "the total is the weight of the served objects");
+        assert!(total <= WEIGHT_MAX, "the served objects fit the budget");
+
+        if let Some(smallest) = self.left_out.first() {
+            assert!(
+                self.served.last() < Some(smallest),
+                "the largest objects are left out"
+            );
+            assert!(total + smallest.0 > WEIGHT_MAX, "an object that fits is served");
+        }
+    }
+
     fn remove(&mut self, name: &str) {
         let Some((name, weight)) = self.weights.remove_entry(name) else {
             return;
@@ -146,6 +185,8 @@ mod tests {
                 view.extend(budgets.is_left_out("a", &name).then_some(name));
             }
 
+            budgets.check();
+
             let sorted: BTreeSet<_> = weights.iter().map(|(a, b)| (b, a)).collect();
             let mut total = 0;
 
@@ -160,5 +201,15 @@ mod tests {
         }
 
         assert!(most_left_out > 2);
+    }
+
+    #[test]
+    #[should_panic(expected = "the total is the weight of the served objects")]
+    fn the_check_finds_a_wrong_total() {
+        let mut budgets = NamespaceBudgets::default();
+        budgets.set("shop", "web", Some(10));
+        budgets.0.get_mut("shop").expect("set above").total += 1;
+
+        budgets.check();
     }
 }

@@ -165,7 +165,7 @@ mod tests {
         )
     }
 
-    /// The node has 10.0.0.5 and fd00::5, and its host also 192.0.2.5. The result is `SHOWN@SERVED` for each family.
+    /// The node has 10.0.0.5 and fd00::5, and its host also 192.0.2.5.
     #[track_caller]
     fn check(open: &str, external: &str, expected: &str) {
         let node = addresses("10.0.0.5 fd00::5");
@@ -174,22 +174,30 @@ mod tests {
 
         let shown = chosen.map(|all| {
             all.iter()
-                .map(|one| format!("{}@{}", one.shown, one.served))
+                .map(|one| format!("{} served at {}", one.shown, one.served))
                 .collect::<Vec<_>>()
         });
 
-        assert_eq!(shown.map_or("default".to_owned(), |all| all.join(" ")), expected);
+        assert_eq!(shown.map_or("default".to_owned(), |all| all.join(", ")), expected);
     }
 
     #[test]
     fn load_balancers_have_the_external_address_and_open_only_within_the_ranges() {
         check("", "", "default");
         check("10.0.0.0/8 fd00::/8", "", "default");
-        check("", "203.0.113.9", "203.0.113.9@10.0.0.5 fd00::5@fd00::5");
-        check("", "192.0.2.5", "192.0.2.5@192.0.2.5 fd00::5@fd00::5");
-        check("192.0.2.0/24", "", "192.0.2.5@192.0.2.5");
-        check("192.0.2.0/24", "203.0.113.9", "203.0.113.9@192.0.2.5");
-        check("10.0.0.0/8", "192.0.2.5", "10.0.0.5@10.0.0.5");
+        check(
+            "",
+            "203.0.113.9",
+            "203.0.113.9 served at 10.0.0.5, fd00::5 served at fd00::5",
+        );
+        check(
+            "",
+            "192.0.2.5",
+            "192.0.2.5 served at 192.0.2.5, fd00::5 served at fd00::5",
+        );
+        check("192.0.2.0/24", "", "192.0.2.5 served at 192.0.2.5");
+        check("192.0.2.0/24", "203.0.113.9", "203.0.113.9 served at 192.0.2.5");
+        check("10.0.0.0/8", "192.0.2.5", "10.0.0.5 served at 10.0.0.5");
         check("198.51.100.0/24", "203.0.113.9", "");
     }
 

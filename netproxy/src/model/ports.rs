@@ -7,7 +7,7 @@ use super::{Protocol, Service, ServiceId};
 type PortKey = (Protocol, u16);
 
 /// The Services by their ports.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct PortIndex {
     /// A port has two Services for a moment if the creation of one is applied before the deletion of the other.
     node_ports: BTreeMap<PortKey, BTreeSet<ServiceId>>,

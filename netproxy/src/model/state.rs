@@ -2,6 +2,7 @@
 //!
 //! Upstream: `pkg/proxy`.
 
+mod check;
 mod conflicts;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -64,12 +65,11 @@ pub struct ServiceExposure {
 
 impl ServiceModel {
     /// Keeps Services away from the addresses of a frontend that belongs to none of them.
-    pub fn reserve(&mut self, Frontend { cluster, port, .. }: &Frontend) {
-        for address in cluster {
-            self.claims.insert(
-                (*address, port.protocol, port.port),
-                vec![(AddressClaim::Fixed, ServiceId::default())],
-            );
+    pub fn reserve(&mut self, frontend: &Frontend) {
+        for address in &frontend.cluster {
+            let socket = (*address, frontend.port.protocol, frontend.port.port);
+            self.claims
+                .insert(socket, vec![(AddressClaim::Fixed, ServiceId::default())]);
         }
     }
 
@@ -85,9 +85,11 @@ impl ServiceModel {
             service.external.extend(&service.hosted);
             service.balancer.extend(&service.hosted);
 
-            self.shortened
-                .extend(limit_addresses(&mut service).then(|| id.clone()));
+            if limit_addresses(&mut service) {
+                self.shortened.insert(id.clone());
+            }
 
+            // The Service is served as soon as `weigh` finds that it fits the budget.
             self.left_out.insert(id.clone(), service);
         }
 
@@ -99,11 +101,8 @@ impl ServiceModel {
     fn weigh(&mut self, id: &ServiceId) -> BTreeSet<ServiceId> {
         let backends = self.backend_counts.get(id).copied().unwrap_or(0);
 
-        let weight = self
-            .services
-            .get(id)
-            .or(self.left_out.get(id))
-            .map(|service| weight(service, backends));
+        let service = self.services.get(id).or(self.left_out.get(id));
+        let weight = service.map(|service| weight(service, backends));
 
         let mut changed = BTreeSet::new();
 
@@ -122,6 +121,11 @@ impl ServiceModel {
             changed.insert(id);
         }
 
+        // Each change of a Service or of a slice ends here.
+        if cfg!(debug_assertions) && self.is_small() {
+            self.check();
+        }
+
         changed
     }
 
@@ -131,10 +135,15 @@ impl ServiceModel {
         };
 
         for (socket, claim) in claims(&service) {
-            let all = self.claims.entry(socket).or_insert_with(|| Vec::with_capacity(1));
-            changed.extend(all.first().map(|(_, owner)| owner.clone()));
-            all.push((claim, id.clone()));
-            all.sort();
+            let claimants = self.claims.entry(socket).or_insert_with(|| Vec::with_capacity(1));
+
+            // The present owner may lose the socket.
+            if let Some((_, owner)) = claimants.first() {
+                changed.insert(owner.clone());
+            }
+
+            claimants.push((claim, id.clone()));
+            claimants.sort();
         }
 
         changed.extend(self.ports.rivals(&service));
@@ -148,12 +157,13 @@ impl ServiceModel {
         };
 
         for (socket, _) in claims(&service) {
-            let all = self.claims.entry(socket).or_default();
-            all.retain(|(_, owner)| *owner != id);
+            let claimants = self.claims.entry(socket).or_default();
+            claimants.retain(|(_, claimant)| *claimant != id);
 
-            match all.first() {
-                Some((_, owner)) => drop(changed.insert(owner.clone())),
-                None => drop(self.claims.remove(&socket)),
+            if let Some((_, next_owner)) = claimants.first() {
+                changed.insert(next_owner.clone());
+            } else {
+                self.claims.remove(&socket);
             }
         }
 
@@ -168,36 +178,49 @@ impl ServiceModel {
             return ServiceExposure::default();
         };
 
-        let nodes = service.external_local.then(|| {
-            let endpoints = self
-                .slices
-                .get(id)
-                .into_iter()
-                .flat_map(BTreeMap::values)
-                .flat_map(|slice| &slice.endpoints);
-
-            let family = service.cluster.first().copied().map(IpFamily::of);
-
-            let ready = endpoints
-                .filter(|endpoint| endpoint.ready && Some(IpFamily::of(endpoint.address.ip())) == family);
-
-            let pods: BTreeSet<_> = ready
-                .filter_map(|endpoint| Some((endpoint.node.as_ref()?, endpoint.address.ip())))
-                .collect();
-
-            let mut nodes = BTreeMap::new();
-
-            pods.into_iter()
-                .for_each(|(node, _)| *nodes.entry(node.clone()).or_default() += 1);
-
-            nodes
-        });
+        let nodes = if service.external_local {
+            Some(self.ready_pods_by_node(id, service))
+        } else {
+            None
+        };
 
         ServiceExposure {
             announced: self.announced(service),
             nodes,
             health_port: service.health_port,
         }
+    }
+
+    /// Counts only the addresses of the first family, so that a pod with two addresses counts once.
+    fn ready_pods_by_node(&self, id: &ServiceId, service: &Service) -> BTreeMap<String, usize> {
+        let family = service.cluster.first().copied().map(IpFamily::of);
+
+        // A pod has one endpoint for each port.
+        let mut pods = BTreeSet::new();
+
+        for endpoint in self.endpoints(id) {
+            let address = endpoint.address.ip();
+
+            if endpoint.ready
+                && Some(IpFamily::of(address)) == family
+                && let Some(node) = &endpoint.node
+            {
+                pods.insert((node, address));
+            }
+        }
+
+        let mut counts = BTreeMap::new();
+
+        for (node, _) in pods {
+            *counts.entry(node.clone()).or_default() += 1;
+        }
+
+        counts
+    }
+
+    fn endpoints<'a>(&'a self, id: &ServiceId) -> impl Iterator<Item = &'a PortEndpoint> + use<'a> {
+        let slices = self.slices.get(id).into_iter().flat_map(BTreeMap::values);
+        slices.flat_map(|slice| &slice.endpoints)
     }
 
     /// Adds or replaces an EndpointSlice. Returns the Services whose frontends may have changed.
@@ -217,13 +240,11 @@ impl ServiceModel {
         let count = self.backend_counts.entry(service.clone()).or_default();
         *count += slice.endpoints.len();
 
-        let before = self
-            .slices
-            .entry(service.clone())
-            .or_default()
-            .insert(slice.name.clone(), slice);
+        let slices = self.slices.entry(service.clone()).or_default();
 
-        *count -= before.map_or(0, |slice| slice.endpoints.len());
+        if let Some(replaced) = slices.insert(slice.name.clone(), slice) {
+            *count -= replaced.endpoints.len();
+        }
 
         changed.append(&mut self.weigh(&service));
         changed
@@ -232,11 +253,11 @@ impl ServiceModel {
     /// Removes an EndpointSlice. Returns the Services whose frontends may have changed.
     pub fn remove_slice(&mut self, service: &ServiceId, name: &str) -> BTreeSet<ServiceId> {
         if let Some(slices) = self.slices.get_mut(service) {
-            let removed = slices.remove(name).map_or(0, |slice| slice.endpoints.len());
-
-            self.backend_counts
-                .entry(service.clone())
-                .and_modify(|count| *count -= removed);
+            if let Some(removed) = slices.remove(name)
+                && let Some(count) = self.backend_counts.get_mut(service)
+            {
+                *count -= removed.endpoints.len();
+            }
 
             if slices.is_empty() {
                 self.slices.remove(service);
@@ -263,11 +284,12 @@ impl ServiceModel {
 
         for port in &service.ports {
             for family in [IpFamily::V4, IpFamily::V6] {
-                let endpoints = by_port
-                    .get(&(port.name.as_str(), port.protocol, family))
-                    .map_or(&[][..], Vec::as_slice);
+                let key = (port.name.as_str(), port.protocol, family);
+                let endpoints = by_port.get(&key).map(Vec::as_slice).unwrap_or_default();
 
-                frontends.extend(self.frontend(service, (port, family), endpoints, node));
+                if let Some(frontend) = self.frontend(service, port, family, endpoints, node) {
+                    frontends.push(frontend);
+                }
             }
         }
 
@@ -279,47 +301,47 @@ impl ServiceModel {
         const LEFT_OUT: &str = "the Service is not served, because the Services of its namespace together have too many \
                                 addresses, ports and backends; use fewer, or another namespace";
 
+        if self.left_out.contains_key(id) {
+            return vec![LEFT_OUT.to_owned()];
+        }
+
         let Some(service) = self.services.get(id) else {
-            return self
-                .left_out
-                .contains_key(id)
-                .then(|| LEFT_OUT.to_owned())
-                .into_iter()
-                .collect::<Vec<_>>();
+            return Vec::new();
         };
 
-        let addresses = service.external.len();
+        let mut omissions = Vec::new();
+
+        if self.shortened.contains(id) {
+            let addresses = service.external.len();
+
+            omissions.push(format!(
+                "only {addresses} external addresses are served; use fewer addresses, ports or source ranges"
+            ));
+        }
+
         let backends = backends_max(service);
 
-        let addresses = self.shortened.contains(id).then(|| {
-            format!(
-                "only {addresses} external addresses are served; use fewer addresses, ports or source ranges"
-            )
-        });
-
-        let backends = self
+        if self
             .by_port(id)
             .values()
             .any(|endpoints| endpoints.len() > backends)
-            .then(|| format!("only {backends} backends of each port are used; use fewer addresses or ports"));
+        {
+            omissions.push(format!(
+                "only {backends} backends of each port are used; use fewer addresses or ports"
+            ));
+        }
 
-        addresses
-            .into_iter()
-            .chain(backends)
-            .chain(self.first_conflict(service))
-            .collect()
+        if let Some(conflict) = self.first_conflict(service) {
+            omissions.push(conflict);
+        }
+
+        omissions
     }
 
     fn by_port(&self, id: &ServiceId) -> BTreeMap<(&str, Protocol, IpFamily), Vec<&PortEndpoint>> {
         let mut by_port = BTreeMap::<_, Vec<&PortEndpoint>>::new();
 
-        for endpoint in self
-            .slices
-            .get(id)
-            .into_iter()
-            .flat_map(BTreeMap::values)
-            .flat_map(|slice| &slice.endpoints)
-        {
+        for endpoint in self.endpoints(id) {
             let key = (
                 endpoint.port_name.as_str(),
                 endpoint.protocol,
@@ -335,26 +357,41 @@ impl ServiceModel {
     fn frontend(
         &self,
         service: &Service,
-        (port, family): (&ServicePort, IpFamily),
+        port: &ServicePort,
+        family: IpFamily,
         endpoints: &[&PortEndpoint],
         node: &str,
     ) -> Option<Frontend> {
         let owned = |addresses: &[IpAddr], wanted: &[AddressClaim]| {
-            self.owned(service, (port, family), addresses, wanted)
+            self.owned(service, port, family, addresses, wanted)
         };
 
-        service
+        if !service
             .cluster
             .iter()
-            .find(|address| IpFamily::of(**address) == family)?;
+            .any(|address| IpFamily::of(*address) == family)
+        {
+            return None;
+        }
 
-        let (all, local) = self.backends(service, (port, family), endpoints, node);
+        let (all, local) = self.backends(service, port, family, endpoints, node);
 
-        let chosen = |only_local: bool| match (only_local, all.is_empty(), local.is_empty()) {
-            (_, true, _) => FrontendBackends::Reject,
-            (false, false, _) => FrontendBackends::To(all.clone()),
-            (true, false, true) => FrontendBackends::Drop,
-            (true, false, false) => FrontendBackends::To(local.clone()),
+        let cluster_backends = || {
+            if all.is_empty() {
+                FrontendBackends::Reject
+            } else {
+                FrontendBackends::To(all.clone())
+            }
+        };
+
+        let backends_for = |is_local_policy: bool| {
+            if !is_local_policy || all.is_empty() {
+                cluster_backends()
+            } else if local.is_empty() {
+                FrontendBackends::Drop
+            } else {
+                FrontendBackends::To(local.clone())
+            }
         };
 
         let mut external = owned(
@@ -373,26 +410,18 @@ impl ServiceModel {
 
         let announced = owned(&self.announced(service), &[AddressClaim::Balancer]);
 
-        let mut guard = guard(
-            service,
-            owned(&service.balancer, &[AddressClaim::Balancer]),
-            family,
-        );
+        let balancer = owned(&service.balancer, &[AddressClaim::Balancer]);
+        let mut restriction = source_restriction(service, balancer, family);
 
         // A host that has the destination address also sends from it.
-        if let Some(guard) = &mut guard
-            && self.addresses.iter().any(|own| guard.admits(*own))
+        if let Some(restriction) = &mut restriction
+            && self.addresses.iter().any(|own| restriction.admits(*own))
         {
-            let is_local = |address: &IpAddr| announced.contains(address) || self.hosts.local.has(*address);
-
-            guard.sources.extend(
-                guard
-                    .addresses
-                    .iter()
-                    .copied()
-                    .filter(is_local)
-                    .map(IpRange::single),
-            );
+            for address in &restriction.addresses {
+                if announced.contains(address) || self.hosts.local.has(*address) {
+                    restriction.sources.push(IpRange::single(*address));
+                }
+            }
         }
 
         Some(Frontend {
@@ -405,11 +434,11 @@ impl ServiceModel {
             cluster: owned(&service.cluster, &[AddressClaim::Cluster]),
             external,
             announced,
-            guard,
+            guard: restriction,
             affinity: affinity(service),
-            internal: chosen(service.internal_local),
-            outside: chosen(service.external_local),
-            anywhere: chosen(false),
+            internal: backends_for(service.internal_local),
+            outside: backends_for(service.external_local),
+            anywhere: cluster_backends(),
             external_local: service.external_local,
         })
     }
@@ -418,7 +447,8 @@ impl ServiceModel {
     fn owned(
         &self,
         service: &Service,
-        (port, family): (&ServicePort, IpFamily),
+        port: &ServicePort,
+        family: IpFamily,
         addresses: &[IpAddr],
         wanted: &[AddressClaim],
     ) -> Vec<IpAddr> {
@@ -445,7 +475,8 @@ impl ServiceModel {
     fn backends(
         &self,
         service: &Service,
-        (port, family): (&ServicePort, IpFamily),
+        port: &ServicePort,
+        family: IpFamily,
         endpoints: &[&PortEndpoint],
         node: &str,
     ) -> (Vec<SocketAddr>, Vec<SocketAddr>) {
@@ -456,13 +487,12 @@ impl ServiceModel {
                 .copied()
                 .find(|address| IpFamily::of(*address) == family);
 
-            let own: Vec<_> = own
-                .zip(port.node_port)
-                .map(SocketAddr::from)
-                .into_iter()
-                .collect();
+            let proxy = match (own, port.node_port) {
+                (Some(address), Some(node_port)) => vec![SocketAddr::new(address, node_port)],
+                _ => Vec::new(),
+            };
 
-            return (own.clone(), own);
+            return (proxy.clone(), proxy);
         }
 
         let local: Vec<&PortEndpoint> = endpoints
@@ -475,11 +505,12 @@ impl ServiceModel {
             .or_else(|| hinted(endpoints, &self.zone, |hints| &hints.zones));
 
         let limited = |endpoints| {
-            usable(endpoints)
-                .into_iter()
-                .take(backends_max(service))
-                .collect::<Box<[_]>>()
-                .into_vec()
+            let mut backends = usable(endpoints);
+            backends.truncate(backends_max(service));
+
+            // The frontend keeps this list for as long as the kernel has it.
+            backends.shrink_to_fit();
+            backends
         };
 
         (limited(near.as_deref().unwrap_or(endpoints)), limited(&local))
@@ -524,11 +555,15 @@ fn hinted<'a>(
         .filter(|endpoint| names(&endpoint.hints).iter().any(|name| name == own))
         .collect();
 
-    (!near.is_empty()).then_some(near)
+    if near.is_empty() { None } else { Some(near) }
 }
 
 /// Source ranges of the other address family restrict nothing here, as in upstream's proxy.
-fn guard(service: &Service, addresses: Vec<IpAddr>, family: IpFamily) -> Option<SourceRestriction> {
+fn source_restriction(
+    service: &Service,
+    addresses: Vec<IpAddr>,
+    family: IpFamily,
+) -> Option<SourceRestriction> {
     let sources: Vec<_> = service
         .source_ranges
         .iter()
@@ -536,7 +571,11 @@ fn guard(service: &Service, addresses: Vec<IpAddr>, family: IpFamily) -> Option<
         .filter(|range| range.family() == family)
         .collect();
 
-    (!sources.is_empty() && !addresses.is_empty()).then_some(SourceRestriction { addresses, sources })
+    if sources.is_empty() || addresses.is_empty() {
+        return None;
+    }
+
+    Some(SourceRestriction { addresses, sources })
 }
 
 /// Returns the ready backends. If there are none, it returns the terminating backends that still accept connections, so
@@ -567,10 +606,53 @@ fn usable(endpoints: &[&PortEndpoint]) -> Vec<SocketAddr> {
 mod tests {
     use super::*;
 
-    /// Checks the backends for external traffic on node `a`. Each endpoint is a node letter and the last octet of its
-    /// address, followed by `!` if it is not ready, or by `~` if it is terminating and still serving. The expected
-    /// result lists last octets, or is `reject` or `drop`.
-    fn check(endpoints: &str, local: bool, wanted: &str) {
+    const THIS_NODE: &str = "a";
+    const OTHER_NODE: &str = "b";
+
+    #[derive(Debug, Clone, Copy, PartialEq)]
+    enum TrafficPolicy {
+        Cluster,
+        Local,
+    }
+
+    fn address_of(pod: u8) -> SocketAddr {
+        SocketAddr::from(([10, 244, 0, pod], 8080))
+    }
+
+    fn ready(pod: u8, node: &str) -> PortEndpoint {
+        PortEndpoint {
+            port_name: "http".into(),
+            protocol: Protocol::Tcp,
+            address: address_of(pod),
+            node: Some(node.to_owned()),
+            hints: EndpointHints::default(),
+            ready: true,
+            serving_while_terminating: false,
+        }
+    }
+
+    fn unready(pod: u8, node: &str) -> PortEndpoint {
+        PortEndpoint {
+            ready: false,
+            ..ready(pod, node)
+        }
+    }
+
+    /// A pod that is terminating and still serves.
+    fn terminating(pod: u8, node: &str) -> PortEndpoint {
+        PortEndpoint {
+            serving_while_terminating: true,
+            ..unready(pod, node)
+        }
+    }
+
+    fn to_pods(pods: &[u8]) -> FrontendBackends {
+        FrontendBackends::To(pods.iter().copied().map(address_of).collect())
+    }
+
+    /// Checks the backends for external traffic on this node.
+    #[track_caller]
+    fn check(policy: TrafficPolicy, endpoints: &[PortEndpoint], wanted: &FrontendBackends) {
         let id = ServiceId {
             namespace: "ns".into(),
             name: "web".into(),
@@ -583,7 +665,7 @@ mod tests {
             node_port: Some(30080),
         };
 
-        let mut state = ServiceModel::default();
+        let mut model = ServiceModel::default();
 
         let service = Service {
             id: id.clone(),
@@ -594,69 +676,62 @@ mod tests {
             ports: vec![port],
             affinity: None,
             internal_local: false,
-            external_local: local,
+            external_local: policy == TrafficPolicy::Local,
             ..Service::default()
         };
 
-        state.set_service(id.clone(), Some(service));
+        model.set_service(id.clone(), Some(service));
 
-        let endpoints = endpoints.split_whitespace().map(|text| {
-            let octet: u8 = text[1..].trim_end_matches(['!', '~']).parse().expect("an octet");
-
-            PortEndpoint {
-                port_name: "http".into(),
-                protocol: Protocol::Tcp,
-                address: SocketAddr::from(([10, 244, 0, octet], 8080)),
-                node: Some(text[..1].to_owned()),
-                hints: EndpointHints::default(),
-                ready: !text.ends_with(['!', '~']),
-                serving_while_terminating: text.ends_with('~'),
-            }
-        });
-
-        state.set_slice(SliceEndpoints {
+        model.set_slice(SliceEndpoints {
             service: id.clone(),
             name: "web-1".into(),
-            endpoints: endpoints.collect(),
+            endpoints: endpoints.to_vec(),
         });
 
-        let frontends = state.frontends(&id, "a");
+        let frontends = model.frontends(&id, THIS_NODE);
         assert_eq!(frontends.len(), 1);
-
-        let shown = match &frontends[0].outside {
-            FrontendBackends::Reject => "reject".to_owned(),
-            FrontendBackends::Drop => "drop".to_owned(),
-            FrontendBackends::To(to) => {
-                let octets: Vec<String> = to
-                    .iter()
-                    .map(|to| {
-                        to.ip()
-                            .to_string()
-                            .rsplit('.')
-                            .next()
-                            .unwrap_or_default()
-                            .to_owned()
-                    })
-                    .collect();
-
-                octets.join(" ")
-            }
-        };
-
-        assert_eq!(shown, wanted, "local={local}");
+        assert_eq!(&frontends[0].outside, wanted);
     }
 
     #[test]
     fn backends_depend_on_readiness_and_node() {
-        check("", false, "reject");
-        check("a1 b2", false, "1 2");
-        check("a1! b2", false, "2");
-        check("a1! b2!", false, "reject");
-        check("a1~ b2~", false, "1 2");
-        check("a1~ b2", false, "2");
-        check("a1 b2", true, "1");
-        check("b2", true, "drop");
-        check("a1~ b2", true, "1");
-        check("a1!", true, "reject");
+        use FrontendBackends::{Drop, Reject};
+        use TrafficPolicy::{Cluster, Local};
+
+        check(Cluster, &[], &Reject);
+        check(
+            Cluster,
+            &[ready(1, THIS_NODE), ready(2, OTHER_NODE)],
+            &to_pods(&[1, 2]),
+        );
+        check(
+            Cluster,
+            &[unready(1, THIS_NODE), ready(2, OTHER_NODE)],
+            &to_pods(&[2]),
+        );
+        check(Cluster, &[unready(1, THIS_NODE), unready(2, OTHER_NODE)], &Reject);
+        check(
+            Cluster,
+            &[terminating(1, THIS_NODE), terminating(2, OTHER_NODE)],
+            &to_pods(&[1, 2]),
+        );
+        check(
+            Cluster,
+            &[terminating(1, THIS_NODE), ready(2, OTHER_NODE)],
+            &to_pods(&[2]),
+        );
+
+        check(
+            Local,
+            &[ready(1, THIS_NODE), ready(2, OTHER_NODE)],
+            &to_pods(&[1]),
+        );
+        check(Local, &[ready(2, OTHER_NODE)], &Drop);
+        check(
+            Local,
+            &[terminating(1, THIS_NODE), ready(2, OTHER_NODE)],
+            &to_pods(&[1]),
+        );
+        check(Local, &[unready(1, THIS_NODE)], &Reject);
     }
 }

@@ -3,6 +3,8 @@
 //! The kernel has only the policies that select a pod of this node, and the groups that they refer to. A changed pod is compared
 //! with these groups. A changed policy is compared with the pods of this node. Only a new group reads the pods of its namespaces.
 
+mod check;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -292,6 +294,10 @@ impl PolicyState {
         }
 
         transaction.change(self.family, &old, &new);
+
+        if cfg!(debug_assertions) && self.is_small() {
+            self.check();
+        }
     }
 
     fn update_members(&mut self, address: IpAddr, old: &mut TableObjects, new: &mut TableObjects) {

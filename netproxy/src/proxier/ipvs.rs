@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::{InSync, Proxier};
+use super::{KernelState, Proxier};
 use crate::compile::ipvs::{IpvsCommand, IpvsLedger, IpvsObjects, base, objects};
 use crate::compile::nftables::{ClusterNetworks, NftTransaction, TABLE, TableObjects, ipvs_exceptions};
 use crate::diff::{FrontendChange, FrontendKey, udp_backends};
@@ -32,11 +32,11 @@ pub struct IpvsProxier {
     next_drain_check: Option<Instant>,
     next_audit: Instant,
     node_changed: bool,
-    in_sync: InSync,
+    kernel_state: KernelState,
 }
 
 impl IpvsProxier {
-    /// Creates a plane for pods with addresses in `networks`, in the network namespace of the calling thread.
+    /// Creates a proxier for pods with addresses in `networks`, in the network namespace of the calling thread.
     ///
     /// # Errors
     /// The kernel does not support IPVS, or rejected a command.
@@ -54,7 +54,7 @@ impl IpvsProxier {
             next_drain_check: None,
             next_audit: Instant::now() + AUDIT_INTERVAL,
             node_changed: false,
-            in_sync: InSync::default(),
+            kernel_state: KernelState::default(),
         })
     }
 
@@ -257,7 +257,7 @@ impl IpvsProxier {
 
 impl Proxier for IpvsProxier {
     async fn reset(&mut self, fixed: &[Frontend], changes: &[FrontendChange]) -> io::Result<()> {
-        self.in_sync.begin_reset();
+        self.kernel_state.begin_reset();
 
         // The last command may have failed because the device is gone.
         if !self.kernel.has_device()? {
@@ -312,12 +312,12 @@ impl Proxier for IpvsProxier {
         self.execute(&commands)?;
         changes.iter().for_each(|change| self.record_node_ports(change));
         delete_translated_flows(changes).await;
-        self.in_sync.confirm();
+        self.kernel_state.confirm();
         Ok(())
     }
 
     async fn change(&mut self, changes: &[FrontendChange]) -> io::Result<()> {
-        self.in_sync.begin();
+        self.kernel_state.begin();
         let commands = self.commands(changes);
         changes.iter().for_each(|change| self.record_node_ports(change));
 
@@ -325,7 +325,7 @@ impl Proxier for IpvsProxier {
         self.kernel.commit(&rules).await?;
         self.execute(&commands)?;
         delete_translated_flows(changes).await;
-        self.in_sync.confirm();
+        self.kernel_state.confirm();
         Ok(())
     }
 
@@ -352,7 +352,7 @@ impl Proxier for IpvsProxier {
     }
 
     async fn maintain(&mut self) -> io::Result<()> {
-        self.in_sync.begin();
+        self.kernel_state.begin();
 
         if self.next_audit <= Instant::now() {
             self.repair()?;
@@ -366,7 +366,7 @@ impl Proxier for IpvsProxier {
             self.remove_drained()?;
         }
 
-        self.in_sync.confirm();
+        self.kernel_state.confirm();
         Ok(())
     }
 

@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use super::{InSync, Proxier};
+use super::{KernelState, Proxier};
 use crate::compile::nftables::{
     ANNOUNCED, CLUSTER_IPS, ClusterNetworks, LOOPS, NftElement, NftField, NftTransaction, TABLE,
     TableObjects, base, table_objects,
 };
 use crate::diff::{FrontendChange, udp_backends};
 use crate::kernel::{Nft, NftTables, delete_flows};
-use crate::model::Frontend;
+use crate::model::{CHECKED_SIZE_MAX, Frontend};
 
 /// Implements Services with nftables rules.
 #[derive(Debug)]
@@ -18,7 +18,7 @@ pub struct NftablesProxier {
     tables: NftTables,
     networks: Vec<ClusterNetworks>,
     shared: SharedElements,
-    in_sync: InSync,
+    kernel_state: KernelState,
 }
 
 /// For each address in the sets [`LOOPS`], [`ANNOUNCED`] and [`CLUSTER_IPS`], the number of frontends that need it.
@@ -53,10 +53,21 @@ impl SharedElements {
 
         objects
     }
+
+    /// Asserts that each element has a user. One without would never be removed from the kernel.
+    fn check(&self) {
+        for (element, users) in self.0.iter().flatten() {
+            assert!(*users > 0, "a shared element has a user: {element:?}");
+        }
+    }
+
+    fn is_small(&self) -> bool {
+        self.0.iter().all(|counts| counts.len() <= CHECKED_SIZE_MAX)
+    }
 }
 
 impl NftablesProxier {
-    /// Creates a plane for pods with addresses in `networks`, in the network namespace of the calling thread.
+    /// Creates a proxier for pods with addresses in `networks`, in the network namespace of the calling thread.
     ///
     /// # Errors
     /// The kernel does not support netfilter.
@@ -65,7 +76,7 @@ impl NftablesProxier {
             tables: NftTables::open()?,
             networks,
             shared: SharedElements::default(),
-            in_sync: InSync::default(),
+            kernel_state: KernelState::default(),
         })
     }
 
@@ -103,22 +114,26 @@ impl NftablesProxier {
             transaction.change(networks.family, &old, &new);
         }
 
+        if cfg!(debug_assertions) && self.shared.is_small() {
+            self.shared.check();
+        }
+
         self.tables.commit(&transaction).await?;
         delete_flows(udp_backends(changes)).await;
-        self.in_sync.confirm();
+        self.kernel_state.confirm();
         Ok(())
     }
 }
 
 impl Proxier for NftablesProxier {
     async fn reset(&mut self, fixed: &[Frontend], changes: &[FrontendChange]) -> io::Result<()> {
-        self.in_sync.begin_reset();
+        self.kernel_state.begin_reset();
         self.shared = SharedElements::default();
         self.send(Some(fixed), changes).await
     }
 
     async fn change(&mut self, changes: &[FrontendChange]) -> io::Result<()> {
-        self.in_sync.begin();
+        self.kernel_state.begin();
         self.send(None, changes).await
     }
 
@@ -222,5 +237,14 @@ mod tests {
             .map(|is_added| announced(&shared.count(objects(true), is_added)).len());
 
         assert_eq!(sent, [1, 0, 0, 1]);
+    }
+
+    #[test]
+    #[should_panic(expected = "a shared element has a user")]
+    fn the_check_finds_an_element_without_users() {
+        let mut shared = SharedElements::default();
+        shared.0[0].insert(NftField::Address(POOL.into()), 0);
+
+        shared.check();
     }
 }

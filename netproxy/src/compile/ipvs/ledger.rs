@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
 use super::{IpvsObjects, SetElement, VirtualServer, VirtualServerKey};
-use crate::model::{Protocol, ServiceId};
+use crate::model::{CHECKED_SIZE_MAX, Protocol, ServiceId};
 
 /// One command to the kernel. If commands are executed in order, every packet in between is forwarded, rejected or
 /// dropped as before or as after the whole change, and never reaches a program on the node itself.
@@ -113,6 +113,11 @@ impl IpvsLedger {
         );
 
         let commands = ledger.commands(&existing, &whole);
+
+        if cfg!(debug_assertions) {
+            ledger.check();
+        }
+
         (ledger, commands)
     }
 
@@ -168,7 +173,40 @@ impl IpvsLedger {
 
         (to.addresses, from.addresses) = recount(&mut self.addresses, &old.addresses, &new.addresses);
         (to.elements, from.elements) = recount(&mut self.elements, &old.elements, &new.elements);
-        self.commands(&from, &to)
+        let commands = self.commands(&from, &to);
+
+        if cfg!(debug_assertions) && self.is_small() {
+            self.check();
+        }
+
+        commands
+    }
+
+    fn is_small(&self) -> bool {
+        let sizes = [self.addresses.len(), self.elements.len(), self.draining.len()];
+        sizes.iter().all(|size| *size <= CHECKED_SIZE_MAX)
+    }
+
+    /// Asserts the invariants. It takes time in proportion to the whole ledger.
+    fn check(&self) {
+        for (address, users) in &self.addresses {
+            assert!(*users > 0, "an address has a user: {address}");
+        }
+
+        for (element, users) in &self.elements {
+            assert!(*users > 0, "a set element has a user: {element:?}");
+        }
+
+        for (key, backends) in &self.draining {
+            assert!(
+                self.owners.contains_key(key),
+                "a virtual server that drains backends has an owner: {key:?}"
+            );
+            assert!(
+                !backends.is_empty(),
+                "a virtual server that drains nothing has no entry: {key:?}"
+            );
+        }
     }
 
     /// The backends that are being drained. The caller has to check regularly whether their connections have ended.
