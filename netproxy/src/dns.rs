@@ -1,7 +1,13 @@
-//! The cluster DNS resolver of the node. `zone` computes the answers and is pure, `message` encodes and decodes DNS
-//! messages, `server` listens for queries, and `forward` sends those for names outside the cluster to other resolvers.
-//! `backlog` orders the datagrams of the clients, `cache` keeps the replies of the resolvers,
-//! `settings` and `custom` say which resolvers they are, `silence` notices that they do not respond, and `counts` has the metrics.
+//! The cluster DNS resolver of the node.
+//!
+//! Start at [`serve`]. A query passes through these modules:
+//!
+//! 1. `server` receives it, `clients` says who may ask, and `backlog` lets the clients take turns.
+//! 2. `message` decodes the query and encodes the reply.
+//! 3. `zone` answers for the names of the cluster. It is pure; `input` computes its records from Services and EndpointSlices.
+//! 4. `forward` sends a query for any other name to other resolvers, and `cache` keeps their replies.
+//!
+//! `settings` and `custom` say which resolvers these are, and `silence` notices that they do not respond. `counts` has the metrics.
 //!
 //! Upstream: `github.com/coredns/coredns/plugin/kubernetes`.
 

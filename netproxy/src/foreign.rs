@@ -258,54 +258,100 @@ impl ObjectView for Pod {
 mod tests {
     use super::*;
 
-    /// Plays steps, and compares the foreign addresses after the last one. `start a=1` reports the sandbox of the pod a at
-    /// 192.168.0.1. `list a=1 b= c` lists that, a pod without an address and one that has ended. `wait` takes a minute.
-    fn check(steps: &str, expected: &str) {
+    /// A pod as the list shows it: its uid, and its addresses unless it has ended.
+    type ListedPod = (String, Option<Vec<IpAddr>>);
+
+    #[derive(Debug)]
+    enum Step {
+        /// The sandbox of a pod starts with an address.
+        Start(&'static str, IpAddr),
+        List(Vec<ListedPod>),
+        /// As much time passes as a started pod may be missing from the list.
+        Wait,
+    }
+
+    const FIRST: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(192, 168, 0, 1));
+    const SECOND: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(192, 168, 0, 2));
+
+    fn running(uid: &str, address: IpAddr) -> ListedPod {
+        (uid.to_owned(), Some(vec![address]))
+    }
+
+    fn without_address(uid: &str) -> ListedPod {
+        (uid.to_owned(), Some(Vec::new()))
+    }
+
+    fn ended(uid: &str) -> ListedPod {
+        (uid.to_owned(), None)
+    }
+
+    /// Plays steps, and compares the foreign addresses after the last one.
+    #[track_caller]
+    fn check(steps: &[Step], expected: &[IpAddr]) {
         let pods = ForeignPods::outside(&["10.244.0.0/16".to_owned()]);
         let mut now = Instant::now();
 
-        let pod = |word: &str| match word.split_once('=') {
-            Some((uid, last)) => (
-                uid.to_owned(),
-                Some(
-                    format!("192.168.0.{last}")
-                        .parse::<IpAddr>()
-                        .ok()
-                        .into_iter()
-                        .collect::<Vec<_>>(),
-                ),
-            ),
-            None => (word.to_owned(), None),
-        };
-
-        for step in steps.split(", ") {
-            match step.split(' ').collect::<Vec<_>>()[..] {
-                ["start", word] => {
-                    pods.update(|by_pod| by_pod.start(pod(word).0, pod(word).1.unwrap_or_default(), now))
+        for step in steps {
+            match step {
+                Step::Start(uid, address) => {
+                    pods.update(|by_pod| by_pod.start((*uid).to_owned(), vec![*address], now))
                 }
-                ["list", ref words @ ..] => {
-                    pods.update(|by_pod| by_pod.list(words.iter().copied().map(pod).collect(), now))
+                Step::List(listed) => {
+                    pods.update(|by_pod| by_pod.list(listed.iter().cloned().collect(), now))
                 }
-                _ => now += UNLISTED_MAX,
+                Step::Wait => now += UNLISTED_MAX,
             }
         }
 
-        let found: Vec<String> = pods.0.wanted.borrow().iter().map(ToString::to_string).collect();
-        assert_eq!(found.join(" ").replace("192.168.0.", ""), expected, "{steps}");
+        let found: Vec<IpAddr> = pods.0.wanted.borrow().iter().copied().collect();
+        assert_eq!(found, expected, "{steps:?}");
     }
 
     #[test]
     fn an_address_counts_from_the_sandbox_to_the_end_of_its_pod() {
-        check("list a=1 b= c", "1");
-        check("start a=1", "1");
-        check("start a=1, list", "1");
-        check("start a=1, wait, list", "");
-        check("start a=1, wait, list a=", "1");
-        check("start a=1, list a=, list", "");
-        check("start a=1, list a=1, start a=1, list", "");
-        check("start a=1, list a", "");
-        check("list a=1, start a=2, list a=1", "2");
-        check("list a=1, start b=1, list b=", "1");
+        use Step::{List, Start, Wait};
+
+        check(
+            &[List(vec![running("a", FIRST), without_address("b"), ended("c")])],
+            &[FIRST],
+        );
+        check(&[Start("a", FIRST)], &[FIRST]);
+        check(&[Start("a", FIRST), List(vec![])], &[FIRST]);
+        check(&[Start("a", FIRST), Wait, List(vec![])], &[]);
+        check(
+            &[Start("a", FIRST), Wait, List(vec![without_address("a")])],
+            &[FIRST],
+        );
+        check(
+            &[Start("a", FIRST), List(vec![without_address("a")]), List(vec![])],
+            &[],
+        );
+        check(
+            &[
+                Start("a", FIRST),
+                List(vec![running("a", FIRST)]),
+                Start("a", FIRST),
+                List(vec![]),
+            ],
+            &[],
+        );
+        check(&[Start("a", FIRST), List(vec![ended("a")])], &[]);
+        check(
+            &[
+                List(vec![running("a", FIRST)]),
+                Start("a", SECOND),
+                List(vec![running("a", FIRST)]),
+            ],
+            &[SECOND],
+        );
+        check(
+            &[
+                List(vec![running("a", FIRST)]),
+                Start("b", FIRST),
+                List(vec![without_address("b")]),
+            ],
+            &[FIRST],
+        );
     }
 
     #[test]

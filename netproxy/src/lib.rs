@@ -1,25 +1,34 @@
 //! The network of a node: Services, cluster DNS, routes between pods, NetworkPolicies and load balancers. Each component is an
 //! ordinary client of the Kubernetes API that watches objects and programs the kernel.
 //!
-//! A change of a Service passes through these modules:
+//! Start at [`run()`], the service proxy, which does the work of kube-proxy. A change of a Service passes through these modules:
 //!
 //! 1. `watches` follows the API and the host, and `inputs` collects the objects.
-//! 2. `model` computes the frontends and backends of each Service, and `diff` finds the Services that changed.
-//! 3. `compile` translates them into IPVS or nftables objects.
-//! 4. `plane` sends the difference through `kernel`.
+//! 2. [`model`] computes the frontends and backends of each Service, and [`diff`] finds those that changed.
+//! 3. [`compile`] translates them into IPVS or nftables objects.
+//! 4. [`proxier`] sends the difference through [`kernel`].
+//!
+//! The other components:
 //!
 //! | Module | Responsibility |
 //! |---|---|
-//! | `dns` | answers queries for the names of Services |
-//! | `routes` | connects the pods of different nodes |
-//! | `host` | prepares the kernel and the firewall, and decides whether a fault makes the node NotReady |
-//! | `policy` | enforces NetworkPolicies |
-//! | `balancer` | gives addresses to Services of type LoadBalancer |
-//! | `challenges` | passes the challenges of ACME from the leader to the ingress proxies |
-//! | `shares` | divides memory, slots and threads among namespaces and clients |
+//! | [`dns`] | answers queries for the names of Services |
+//! | [`routes`] | connects the pods of different nodes |
+//! | [`host`] | prepares the kernel and the firewall, and decides whether a fault makes the node NotReady |
+//! | [`policy`] | enforces NetworkPolicies |
+//! | [`balancer`] | gives addresses to Services of type LoadBalancer |
 //! | `vip` | holds an address that moves between hosts |
-//! | `health` | answers health checks |
-//! | `troubles` | records the failures that last, for `kontiki status` |
+//! | `health` | answers the health checks of load balancers |
+//!
+//! The components share these modules with each other, and with the crates for Ingresses and ACME:
+//!
+//! | Module | Responsibility |
+//! |---|---|
+//! | [`views`] | decodes and caches the fields of objects that the components read |
+//! | [`shares`] | divides memory, slots and threads among namespaces and clients |
+//! | [`challenges`] | passes the challenges of ACME from the leader to the ingress proxies |
+//! | [`listen`] | listens on ports that another program of the host may have |
+//! | [`problems`] | records the failures that last, for `kontiki status` |
 //!
 //! *Invariant:* `model` and `diff` do not depend on how the kernel is programmed; `compile`, `model` and `diff` are pure.
 //!

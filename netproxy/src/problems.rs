@@ -53,22 +53,22 @@ struct FailureStreak {
 }
 
 /// Records a failed attempt of a loop that tries again within seconds.
-pub fn note(trouble: NetworkProblem, detail: impl Display) {
-    record().note(trouble, &detail, Instant::now());
+pub fn note(problem: NetworkProblem, detail: impl Display) {
+    record().note(problem, &detail, Instant::now());
 }
 
 /// Records whether a failure exists that is not tried again soon.
-pub(crate) fn set(trouble: NetworkProblem, detail: Option<impl Display>) {
+pub(crate) fn set(problem: NetworkProblem, detail: Option<impl Display>) {
     let mut record = record();
 
     let first = record
         .0
-        .remove(&trouble)
+        .remove(&problem)
         .map_or_else(Instant::now, |failures| failures.first);
 
     record.0.extend(detail.map(|detail| {
         (
-            trouble,
+            problem,
             FailureStreak {
                 detail: shortened(&detail),
                 first,
@@ -99,10 +99,10 @@ fn shortened(detail: &dyn Display) -> String {
 }
 
 impl ProblemLog {
-    fn note(&mut self, trouble: NetworkProblem, detail: &dyn Display, now: Instant) {
+    fn note(&mut self, problem: NetworkProblem, detail: &dyn Display, now: Instant) {
         let earlier = self
             .0
-            .remove(&trouble)
+            .remove(&problem)
             .filter(|failures| !failures.has_ended(now));
 
         let first = earlier.as_ref().map_or(now, |failures| failures.first);
@@ -110,7 +110,7 @@ impl ProblemLog {
         let detail = reported.map_or_else(|| shortened(detail), |failures| failures.detail);
 
         self.0.insert(
-            trouble,
+            problem,
             FailureStreak {
                 detail,
                 first,
@@ -123,7 +123,7 @@ impl ProblemLog {
         let lasting = self.0.iter().filter(|(_, failures)| failures.is_lasting(now));
 
         lasting
-            .map(|(trouble, failures)| (*trouble, failures.detail.clone()))
+            .map(|(problem, failures)| (*problem, failures.detail.clone()))
             .collect()
     }
 }

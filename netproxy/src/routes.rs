@@ -51,7 +51,10 @@ const RETRY_MAX: Duration = Duration::from_secs(60);
 /// Interval between two checks for routes and devices that another program has removed.
 const CHECK: Duration = Duration::from_secs(10);
 
-/// The configuration of the routes.
+const NO_NAMESPACE: &str = "";
+const NO_SUBRESOURCE: &str = "";
+
+/// What the routes of a host depend on, apart from the Node objects.
 #[derive(Clone)]
 pub struct RouteOptions {
     /// The node on this host. A host without pods has none.
@@ -69,9 +72,9 @@ pub struct RouteOptions {
 /// The Node object of this host.
 #[derive(Clone)]
 pub struct OwnNodeHandle {
-    /// Its name.
+    /// The name tells this node from the others in the watch of all nodes.
     pub name: String,
-    /// A client that may change it.
+    /// A client that may change the object, to publish the networks and the key of this host.
     pub client: kube::Client,
     /// Learns whether the kernel accepts routes.
     pub verdict: Option<NetworkReadiness>,
@@ -89,9 +92,11 @@ pub fn run(client: kube::Client, options: RouteOptions, stop: CancellationToken)
 
         let servers = TypedWatcher::<Endpoints>::new(client, source);
 
-        if let Some(routes) = stop.run_until_cancelled(PodRoutes::open(options)).await.flatten() {
-            stop.run_until_cancelled(routes.follow(nodes, servers)).await;
-        }
+        let Some(Some(routes)) = stop.run_until_cancelled(PodRoutes::open(options)).await else {
+            return;
+        };
+
+        stop.run_until_cancelled(routes.follow(nodes, servers)).await;
     })
 }
 
@@ -108,9 +113,10 @@ pub fn mtu(address: IpAddr) -> io::Result<u32> {
 /// # Errors
 /// The kernel rejected a request.
 pub(crate) fn remove() -> io::Result<()> {
-    VxlanOverlay::find()?.map(VxlanOverlay::remove).transpose()?;
+    remove_vxlan()?;
     wireguard::remove()?;
     replies::route_to(TunnelDevices::default(), &BTreeSet::new())?;
+
     let mut table = KernelRouteTable::open(TunnelDevices::default())?;
     let present = table.list()?;
     table.change(&present, &[])
@@ -177,10 +183,8 @@ impl PodRoutes {
         let mut retry = Instant::now();
         let mut check = tokio::time::interval(CHECK);
 
-        let mut table = TableMonitor::of(
-            MASQUERADE_TABLE,
-            self.ranges.first().map_or(IpFamily::V4, |range| range.family()),
-        );
+        let family = self.ranges.first().map_or(IpFamily::V4, |range| range.family());
+        let mut masquerade_table = TableMonitor::of(MASQUERADE_TABLE, family);
 
         loop {
             let result = tokio::select! {
@@ -196,7 +200,7 @@ impl PodRoutes {
                     WatcherEvent::Applied(found) => self.set_servers(&[found]).await,
                     WatcherEvent::Deleted(_) => Ok(()),
                 },
-                _ = table.lost(), if self.own.is_some() && self.is_applied => self.replace_all().await,
+                _ = masquerade_table.lost(), if self.own.is_some() && self.is_applied => self.replace_all().await,
                 _ = check.tick(), if self.is_applied && !self.is_partial => self.repair().await.map(drop),
                 () = tokio::time::sleep_until(retry), if self.is_incomplete() => {
                     self.replace_all().await
@@ -233,7 +237,8 @@ impl PodRoutes {
         }
 
         tracing::warn!("routes or devices for the pods of other nodes were removed, creating them again");
-        self.replace_all().await.map(|()| true)
+        self.replace_all().await?;
+        Ok(true)
     }
 
     fn is_whole(&self) -> io::Result<bool> {
@@ -246,10 +251,9 @@ impl PodRoutes {
                 return Ok(false);
             };
 
-            if !self
-                .wanted_entries()
-                .is_subset(&overlay.list()?.into_iter().collect())
-            {
+            let present: BTreeSet<VxlanEntry> = overlay.list()?.into_iter().collect();
+
+            if !self.wanted_entries().is_subset(&present) {
                 return Ok(false);
             }
         }
@@ -271,43 +275,37 @@ impl PodRoutes {
         }
 
         let mut table = self.table()?;
-        let present = &wanted & &table.list()?.into_iter().collect::<BTreeSet<_>>();
+        let listed: BTreeSet<PodRoute> = table.list()?.into_iter().collect();
+        let present = &wanted & &listed;
+
         Ok(present == table.permitted(wanted)?)
     }
 
     /// A server without a node may share its host with a kubelet, whose pods depend on the routes of their network plugin.
     fn table(&self) -> io::Result<KernelRouteTable> {
-        Ok(
-            KernelRouteTable::open(self.devices)?.sharing(if self.own.is_none() {
-                &self.ranges
-            } else {
-                &[]
-            }),
-        )
+        let shared_ranges: &[IpRange] = if self.own.is_none() { &self.ranges } else { &[] };
+        let table = KernelRouteTable::open(self.devices)?;
+        Ok(table.sharing(shared_ranges))
     }
 
     fn wanted_routes(&self) -> BTreeSet<PodRoute> {
         let mut wanted: BTreeSet<PodRoute> = self
             .reached()
-            .flat_map(|reach| reach.routes.iter().copied())
+            .flat_map(|routing| routing.routes.iter().copied())
             .collect();
 
         if self.encrypts {
             // Packets are never sent in plain text: not for nodes without a key, and not while the device is missing.
-            let route = |range: &IpRange, transport| PodRoute {
-                to: range.first(),
-                prefix: range.bits(),
-                via: None,
-                transport,
-            };
-
-            let transports = [PodTransport::WireGuard, PodTransport::Nowhere];
-
-            wanted.extend(
-                self.ranges
-                    .iter()
-                    .flat_map(|range| transports.map(|transport| route(range, transport))),
-            );
+            for range in &self.ranges {
+                for transport in [PodTransport::WireGuard, PodTransport::Nowhere] {
+                    wanted.insert(PodRoute {
+                        to: range.first(),
+                        prefix: range.bits(),
+                        via: None,
+                        transport,
+                    });
+                }
+            }
         }
 
         wanted
@@ -315,7 +313,7 @@ impl PodRoutes {
 
     fn wanted_entries(&self) -> BTreeSet<VxlanEntry> {
         let mut entries = self.server_entries();
-        entries.extend(self.reached().flat_map(|reach| reach.entries.iter().copied()));
+        entries.extend(self.reached().flat_map(|routing| routing.entries.iter().copied()));
         entries
     }
 
@@ -325,29 +323,37 @@ impl PodRoutes {
     /// The kernel rejected a change, or this host could not publish its networks. The next event or
     /// [`PodRoutes::replace_all`] repeats everything.
     pub async fn on(&mut self, event: WatcherEvent<Node>) -> io::Result<()> {
-        let (name, after) = match event {
+        match event {
             WatcherEvent::Listed(nodes) => {
                 self.underlay = read_underlay(self.underlay.address, self.always_tunnels)?;
+
                 let listed: Vec<_> = nodes.iter().map(|node| self.reach(node)).collect();
                 self.nodes.retain(|name, _| self.unreadable.contains(name));
                 self.nodes.extend(listed);
-                self.settle_claims();
-                return self.replace_all().await;
-            }
-            WatcherEvent::Applied(node) => (name_of(&node), Some(self.view().reach(&node))),
-            WatcherEvent::Deleted(node) => (name_of(&node), None),
-        };
 
+                self.settle_claims();
+                self.replace_all().await
+            }
+            WatcherEvent::Applied(node) => {
+                let routing = self.view().reach(&node);
+                self.set_node(name_of(&node), Some(routing)).await
+            }
+            WatcherEvent::Deleted(node) => self.set_node(name_of(&node), None).await,
+        }
+    }
+
+    /// Adds or replaces a node; `None` removes it. Changes only the routes to that node, unless others depend on it.
+    async fn set_node(&mut self, name: String, after: Option<NodeRouting>) -> io::Result<()> {
         let before = match after.clone() {
-            Some(reach) => self.nodes.insert(name.clone(), reach),
+            Some(routing) => self.nodes.insert(name.clone(), routing),
             None => self.nodes.remove(&name),
         };
 
         let before = before.unwrap_or_default();
         let after = after.unwrap_or_default();
 
-        let conflicts = |(other, reach): (&String, &NodeRouting)| {
-            *other != name && reach.claim.conflicts_with(&after.claim)
+        let conflicts = |(other, routing): (&String, &NodeRouting)| {
+            *other != name && routing.claim.conflicts_with(&after.claim)
         };
 
         let is_contested =
@@ -368,6 +374,7 @@ impl PodRoutes {
             return Ok(());
         }
 
+        // All routes depend on the VXLAN device and on the addresses of this node.
         if self.needs_vxlan() != self.devices.vxlan.is_some() || before.own != after.own {
             return self.replace_all().await;
         }
@@ -400,10 +407,10 @@ impl PodRoutes {
         self.far_servers = far;
 
         if has_changed && self.is_applied {
-            self.replace_all().await
-        } else {
-            Ok(())
+            self.replace_all().await?;
         }
+
+        Ok(())
     }
 
     fn is_incomplete(&self) -> bool {
@@ -412,7 +419,7 @@ impl PodRoutes {
     }
 
     fn needs_vxlan(&self) -> bool {
-        let is_used = self.reached().any(|reach| !reach.entries.is_empty());
+        let is_used = self.reached().any(|routing| !routing.entries.is_empty());
         is_used || !self.far_servers.is_empty()
     }
 
@@ -426,7 +433,7 @@ impl PodRoutes {
         self.nodes
             .iter()
             .filter(|(name, _)| !self.losers.contains_key(*name))
-            .map(|(_, reach)| reach)
+            .map(|(_, routing)| routing)
     }
 
     /// Decides again which nodes get no routes. Returns whether the result has changed.
@@ -434,14 +441,16 @@ impl PodRoutes {
         let losers = claims::losers(
             self.nodes
                 .iter()
-                .map(|(name, reach)| (name.as_str(), &reach.claim)),
+                .map(|(name, routing)| (name.as_str(), &routing.claim)),
         );
 
         for (node, owner) in losers.iter().filter(|(node, _)| !self.losers.contains_key(*node)) {
             tracing::warn!(%node, %owner, "a node gets no routes, because another one has its pod range or its WireGuard key");
         }
 
-        std::mem::replace(&mut self.losers, losers) != self.losers
+        let has_changed = losers != self.losers;
+        self.losers = losers;
+        has_changed
     }
 
     fn view(&self) -> RoutingView<'_> {
@@ -473,8 +482,9 @@ impl PodRoutes {
         };
 
         self.prepare_wireguard().await?;
+
         let mut table = self.table()?;
-        let wanted = yielded(&mut table, self.wanted_routes())?;
+        let wanted = permitted_routes(&mut table, self.wanted_routes())?;
 
         let stale: Vec<PodRoute> = table
             .list()?
@@ -482,16 +492,16 @@ impl PodRoutes {
             .filter(|route| !wanted.contains(route))
             .collect();
 
-        rejected = rejected.or(tolerated(
-            table.change(&stale, &wanted.into_iter().collect::<Vec<_>>()),
-        )?);
+        let wanted: Vec<PodRoute> = wanted.into_iter().collect();
+        let rejected_route = tolerated(table.change(&stale, &wanted))?;
+        rejected = rejected.or(rejected_route);
 
         if self.own.is_some() {
             replies::route_to(self.devices, &self.far_servers)?;
 
             let addresses = self
                 .reached()
-                .flat_map(|reach| reach.addresses.iter().copied())
+                .flat_map(|routing| routing.addresses.iter().copied())
                 .collect();
 
             Nft.apply(&masquerade::table(&self.ranges, &addresses)).await?;
@@ -499,16 +509,21 @@ impl PodRoutes {
 
         self.is_applied = true;
         self.is_partial = rejected.is_some();
+
         self.is_published = false;
         self.publish().await?;
         self.is_published = true;
-        rejected.map_or(Ok(()), Err)
+
+        match rejected {
+            Some(error) => Err(error),
+            None => Ok(()),
+        }
     }
 
     /// Creates the VXLAN device with its entries, or removes it if it is not needed. Returns why an entry was rejected.
     fn prepare_vxlan(&mut self) -> io::Result<Option<io::Error>> {
         if !self.needs_vxlan() {
-            VxlanOverlay::find()?.map(VxlanOverlay::remove).transpose()?;
+            remove_vxlan()?;
             self.devices.vxlan = None;
             return Ok(None);
         }
@@ -517,8 +532,8 @@ impl PodRoutes {
         let mut overlay = VxlanOverlay::ensure(&self.underlay, self.first_addresses())?;
         let present: BTreeSet<VxlanEntry> = overlay.list()?.into_iter().collect();
 
-        let [stale, missing] = [present.difference(&entries), entries.difference(&present)]
-            .map(|entries| entries.copied().collect::<Vec<VxlanEntry>>());
+        let stale: Vec<VxlanEntry> = present.difference(&entries).copied().collect();
+        let missing: Vec<VxlanEntry> = entries.difference(&present).copied().collect();
 
         self.devices.vxlan = Some(overlay.index());
         tolerated(overlay.change(&stale, &missing))
@@ -536,7 +551,7 @@ impl PodRoutes {
             let wireguard = WireGuard::ensure(&self.underlay, self.first_addresses()).await?;
 
             wireguard
-                .set_peers(self.reached().filter_map(|reach| reach.peer.as_ref()))
+                .set_peers(self.reached().filter_map(|routing| routing.peer.as_ref()))
                 .await?;
 
             self.devices.wireguard = Some(wireguard.index());
@@ -548,13 +563,15 @@ impl PodRoutes {
 
     /// The first addresses of the ranges of this node's pods, which belong to the devices.
     fn first_addresses(&self) -> &[IpAddr] {
-        let own = self.nodes.values().find_map(|reach| reach.own.as_ref());
-        own.map_or(&[], |own| &own.first)
+        match self.nodes.values().find_map(|routing| routing.own.as_ref()) {
+            Some(own) => &own.first,
+            None => &[],
+        }
     }
 
     /// Writes the networks and the key of this host into its Node object, unless it says them already.
     async fn publish(&self) -> io::Result<()> {
-        let published = self.nodes.values().find_map(|reach| reach.own.as_ref());
+        let published = self.nodes.values().find_map(|routing| routing.own.as_ref());
 
         let Some(own) = &self.own else {
             return Ok(());
@@ -567,11 +584,9 @@ impl PodRoutes {
         let networks: Vec<String> = self.underlay.networks().iter().map(ToString::to_string).collect();
         let mut wanted = BTreeMap::from([(reach::NETWORKS, networks.join(","))]);
 
-        wanted.extend(
-            self.wireguard
-                .iter()
-                .map(|wireguard| (reach::KEY, wireguard.public_key.clone())),
-        );
+        if let Some(wireguard) = &self.wireguard {
+            wanted.insert(reach::KEY, wireguard.public_key.clone());
+        }
 
         if published.published == wanted {
             return Ok(());
@@ -580,30 +595,30 @@ impl PodRoutes {
         let patch = json_tree::json!({ "metadata": { "annotations": wanted } });
         let client = controller_runtime::Client::new(own.client.clone());
 
-        let patched = client
-            .patch(
-                &ResourceType::of::<Node>(),
-                ("", &own.name, ""),
-                PatchKind::Merge,
-                &patch,
-            )
-            .await;
+        let path = (NO_NAMESPACE, own.name.as_str(), NO_SUBRESOURCE);
 
-        patched.map(drop).map_err(|error| {
-            io::Error::other(format!(
+        if let Err(error) = client
+            .patch(&ResourceType::of::<Node>(), path, PatchKind::Merge, &patch)
+            .await
+        {
+            return Err(io::Error::other(format!(
                 "cannot publish the networks of node {}: {error}",
                 own.name
-            ))
-        })
+            )));
+        }
+
+        Ok(())
     }
 
+    /// Changes what the kernel has for one node: its VXLAN entries, its routes, its WireGuard peer, and its addresses in the
+    /// rules for masquerading.
     async fn change(&mut self, before: &NodeRouting, after: &NodeRouting) -> io::Result<()> {
         self.is_applied = false;
         let mut rejected = None;
 
         // A server may have been a node too.
         let servers = self.server_entries();
-        let used = self.reached().map(|reach| &reach.entries).chain([&servers]);
+        let used = self.reached().map(|routing| &routing.entries).chain([&servers]);
 
         let stale: Vec<_> = claims::unused(&before.entries, &after.entries, used)
             .into_iter()
@@ -617,36 +632,26 @@ impl PodRoutes {
             rejected = tolerated(overlay.change(&stale, &missing))?;
         }
 
-        let only = |one: &NodeRouting, other: &NodeRouting| -> Vec<PodRoute> {
-            one.routes
-                .iter()
-                .filter(|route| !other.routes.contains(route))
-                .copied()
-                .collect()
-        };
-
         let mut table = self.table()?;
+        let removed = routes_only_in(before, after);
+        let wanted = routes_only_in(after, before).into_iter().collect();
+        let added: Vec<PodRoute> = permitted_routes(&mut table, wanted)?.into_iter().collect();
 
-        let added = yielded(
-            &mut table,
-            only(after, before).into_iter().collect::<BTreeSet<_>>(),
-        )?;
-
-        let changed = table.change(&only(before, after), &added.into_iter().collect::<Vec<_>>());
-        rejected = rejected.or(tolerated(changed)?);
+        let rejected_route = tolerated(table.change(&removed, &added))?;
+        rejected = rejected.or(rejected_route);
 
         if before.peer != after.peer
             && let Some(wireguard) = &self.wireguard
         {
             wireguard
-                .set_peers(self.reached().filter_map(|reach| reach.peer.as_ref()))
+                .set_peers(self.reached().filter_map(|routing| routing.peer.as_ref()))
                 .await?;
         }
 
         let stale = claims::unused(
             &before.addresses,
             &after.addresses,
-            self.reached().map(|reach| &reach.addresses),
+            self.reached().map(|routing| &routing.addresses),
         );
 
         if self.own.is_some()
@@ -657,7 +662,11 @@ impl PodRoutes {
 
         self.is_applied = true;
         self.is_partial |= rejected.is_some();
-        rejected.map_or(Ok(()), Err)
+
+        match rejected {
+            Some(error) => Err(error),
+            None => Ok(()),
+        }
     }
 
     /// A server without pods works without routes to them, and may run without the permission to set any.
@@ -691,8 +700,29 @@ impl PodRoutes {
     }
 }
 
+fn remove_vxlan() -> io::Result<()> {
+    if let Some(overlay) = VxlanOverlay::find()? {
+        overlay.remove()?;
+    }
+
+    Ok(())
+}
+
+/// Returns the routes of `routing` that `other` lacks.
+fn routes_only_in(routing: &NodeRouting, other: &NodeRouting) -> Vec<PodRoute> {
+    routing
+        .routes
+        .iter()
+        .filter(|route| !other.routes.contains(route))
+        .copied()
+        .collect()
+}
+
 /// Returns the routes that this host may set, and logs that it leaves the others out.
-fn yielded(table: &mut KernelRouteTable, wanted: BTreeSet<PodRoute>) -> io::Result<BTreeSet<PodRoute>> {
+fn permitted_routes(
+    table: &mut KernelRouteTable,
+    wanted: BTreeSet<PodRoute>,
+) -> io::Result<BTreeSet<PodRoute>> {
     let permitted = table.permitted(wanted.clone())?;
 
     if let Some(PodRoute { to, prefix, .. }) = wanted.difference(&permitted).next() {

@@ -83,7 +83,7 @@ pub fn run(
     stop: CancellationToken,
 ) -> BoxFuture<'static, io::Result<()>> {
     Box::pin(async move {
-        let plane = open_plane(&options).await?;
+        let proxier = open_proxier(&options).await?;
 
         let upstreams = if options.upstreams.is_empty() {
             dns::system_resolvers(options.dns_listen.ip())
@@ -110,7 +110,7 @@ pub fn run(
 
         let resolving = resolve(&options, resolver.clone(), stop.clone())?;
         let client = controller_runtime::Client::new(client);
-        let mut first = Some(plane);
+        let mut first = Some(proxier);
 
         // The rules stay in the kernel and the resolver answers while the proxy waits for its next attempt.
         let quarantine = Quarantine::default();
@@ -152,16 +152,16 @@ fn empty_state(options: &ServiceProxyOptions) -> ServiceModel {
     state
 }
 
-/// Fills the zone and the kernel from the beginning. Only the first attempt is given a plane.
+/// Fills the zone and the kernel from the beginning. Only the first attempt is given a proxier.
 async fn proxy(
     options: &ServiceProxyOptions,
     client: controller_runtime::Client,
     (resolver, quarantine): (Arc<DnsResolver>, Quarantine),
-    plane: Option<SelectedMode<IpvsProxier>>,
+    proxier: Option<SelectedMode<IpvsProxier>>,
 ) -> io::Result<()> {
-    let plane = match plane {
-        Some(plane) => plane,
-        None => open_plane(options).await?,
+    let proxier = match proxier {
+        Some(proxier) => proxier,
+        None => open_proxier(options).await?,
     };
 
     resolver.update(|zone| *zone = empty_zone(options));
@@ -177,7 +177,7 @@ async fn proxy(
 
     let changes = InputChanges::watch(&client, &options.node);
     let reports = ServiceReporter::new(client.clone(), &options.node);
-    let mode = plane.mode();
+    let mode = proxier.mode();
     let exposures = ServiceExposures::default();
     let node = options.node.clone();
     let address = options.addresses[0];
@@ -200,16 +200,16 @@ async fn proxy(
     let inputs = ProxyInputs::new(empty_state(options), resolver, quarantine);
 
     let proxying = async {
-        match plane {
-            SelectedMode::Ipvs(plane) => {
-                ServiceProxy::new(options, inputs, plane, outputs)
+        match proxier {
+            SelectedMode::Ipvs(proxier) => {
+                ServiceProxy::new(options, inputs, proxier, outputs)
                     .follow(changes)
                     .await
             }
             SelectedMode::Nftables => {
-                let plane = NftablesProxier::open(networks(options, kernel::Nft.has_slots().await))?;
+                let proxier = NftablesProxier::open(networks(options, kernel::Nft.has_slots().await))?;
 
-                ServiceProxy::new(options, inputs, plane, outputs)
+                ServiceProxy::new(options, inputs, proxier, outputs)
                     .follow(changes)
                     .await;
             }
@@ -272,7 +272,7 @@ pub fn usable(mode: ProxyMode) -> io::Result<()> {
 
 /// Selects how Services are implemented, and removes what an earlier run in the other mode has left in the kernel. The
 /// nftables table is replaced in both modes; IPVS objects are recognized by their dummy device.
-async fn open_plane(options: &ServiceProxyOptions) -> io::Result<SelectedMode<IpvsProxier>> {
+async fn open_proxier(options: &ServiceProxyOptions) -> io::Result<SelectedMode<IpvsProxier>> {
     // The IPVS objects may be those of kube-proxy, which uses the same device.
     if !options.has_services {
         return Ok(SelectedMode::Nftables);

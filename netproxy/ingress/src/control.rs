@@ -205,13 +205,13 @@ async fn run(client: Client, stop: CancellationToken) {
         .into();
 
     let planner = Arc::new(IngressPlanner::new(&queue));
-    let turns = FairSemaphore::new(1, 1);
+    let semaphore = FairSemaphore::new(1, 1);
 
     let controller = Arc::new(IngressController {
         client: client.clone(),
         recorder,
         planner,
-        turns,
+        semaphore,
         undefined,
     });
 
@@ -269,7 +269,7 @@ struct IngressController {
     recorder: EventRecorder,
     planner: Arc<IngressPlanner>,
     /// Plans run one at a time on another thread, because their patterns and keys can take a second.
-    turns: FairSemaphore,
+    semaphore: FairSemaphore,
     /// Whether the API is known not to serve each optional kind. Plans then do not wait for its cache.
     undefined: BTreeMap<PlanInputKind, AtomicBool>,
 }
@@ -354,7 +354,7 @@ impl IngressController {
 
     async fn plan(&self, queued: &ObjectKey) -> Option<ObjectPlan> {
         let turn = self
-            .turns
+            .semaphore
             .take(&queued.namespace.as_str().into(), [0; 4].into())
             .await;
 

@@ -1,9 +1,24 @@
 //! Serves Ingresses and the Gateway API.
 //!
-//! `control` runs on the leader. It resolves the references of each object, writes its status, and compiles it to a
-//! `config::CompiledConfig`, which it stores as a Secret in one namespace. It also creates an *entrance* there for each Gateway,
-//! and one for all Ingresses: a Service of type LoadBalancer. `proxy` runs on every node, listens on the node ports of the
-//! entrances, and routes requests by the compiled configurations.
+//! The crate has two halves, which communicate only through the API:
+//!
+//! 1. The controller, [`control()`], runs on the leader. It resolves the references of each object, writes its status, and
+//!    compiles it to a `CompiledConfig`, which it stores as a Secret in one namespace. It also creates an *entrance* there for
+//!    each Gateway, and one for all Ingresses: a Service of type LoadBalancer.
+//! 2. The proxy, [`serve`], runs on every node. It listens on the node ports of the entrances, and routes requests by the
+//!    compiled configurations.
+//!
+//! Start at `config`, which defines what the controller tells the proxy.
+//!
+//! | Module | Responsibility |
+//! |---|---|
+//! | `config` | defines the compiled configuration |
+//! | `control` | compiles Ingresses, Gateways and routes, and writes their status |
+//! | `proxy` | accepts connections, selects a rule for each request, and forwards the request to a backend |
+//! | `certificates` | reads certificates and keys for both halves |
+//! | `passwords` | verifies the hashes of `htpasswd` |
+//! | `template` | expands the variables of nginx, such as `$host` |
+//! | `offline` | runs both halves without an API server or sockets, for tests and fuzzing |
 //!
 //! *Invariant:* for this purpose, a node reads no Secret outside that namespace.
 //!

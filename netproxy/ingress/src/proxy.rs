@@ -169,8 +169,8 @@ async fn run(
         tokio::select! {
             () = caches.changed() => {}
             _ = sweeps.tick() => {
-                proxy.room.limit_bytes(memory::room_bytes());
-                proxy.room.expel();
+                proxy.capacity.limit_bytes(memory::room_bytes());
+                proxy.capacity.expel();
                 proxy.resolver.forget_expired();
                 proxy.counts.retain(|service| proxy.endpoints.has(service));
             }
@@ -178,7 +178,7 @@ async fn run(
     }
 }
 
-/// Listens on a node port, and reports that as a trouble for as long as it waits for it.
+/// Listens on a node port, and reports that as a problem for as long as it waits for it.
 async fn open_port(port: u16) -> tokio::net::TcpListener {
     let mut listening = std::pin::pin!(netproxy::listen::on(port, true, "ingress"));
 

@@ -81,14 +81,14 @@ impl NameserverHealth {
             return self.note(servers, true);
         }
 
-        let trouble = if is_known {
+        let problem = if is_known {
             NetworkProblem::NameserversLost
         } else {
             NetworkProblem::NameserversSilent
         };
 
         problems::note(
-            trouble,
+            problem,
             servers
                 .iter()
                 .map(ToString::to_string)

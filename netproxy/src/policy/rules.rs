@@ -20,12 +20,37 @@ use crate::compile::nftables::{FamilySyntax, TableObjects, syntax};
 use crate::model::{IpFamily, IpRange, Protocol, protocol};
 use crate::views::{items, port, text};
 
-/// The name of the table.
+/// The table of the policies. It is separate from that of the Services, so that it works with either proxy mode.
 pub const TABLE: &str = "kontiki-policy";
-/// Each direction, with the field of a packet that contains the peer.
-const DIRECTIONS: [(&str, &str); 2] = [("ingress", "saddr"), ("egress", "daddr")];
 /// The number of different selectors and port names in one policy. Each is a set that can contain every pod of the cluster.
 const GROUPS_MAX: usize = 1024;
+
+/// The direction of a connection, as the pod that a policy selects sees it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Direction {
+    Ingress,
+    Egress,
+}
+
+impl Direction {
+    const ALL: [Self; 2] = [Self::Ingress, Self::Egress];
+
+    /// The name of its map, with which the names of its chains begin.
+    fn name(self) -> &'static str {
+        match self {
+            Self::Ingress => "ingress",
+            Self::Egress => "egress",
+        }
+    }
+
+    /// The field of a packet that contains the address of the peer.
+    fn peer_field(self) -> &'static str {
+        match self {
+            Self::Ingress => "saddr",
+            Self::Egress => "daddr",
+        }
+    }
+}
 
 /// Peers that rules refer to. Each group is one set, however many rules use it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -43,13 +68,12 @@ pub enum PeerGroup {
 impl PeerGroup {
     /// The definition of its set.
     pub fn definition(&self, family: IpFamily) -> String {
-        let rest = if matches!(self, Self::Port(..)) {
-            " . inet_service"
-        } else {
-            ""
-        };
+        let address = syntax(family).address;
 
-        format!("type {}{rest};", syntax(family).address)
+        match self {
+            Self::Port(..) => format!("type {address} . inet_service;"),
+            Self::Namespace(..) | Self::Namespaces(..) | Self::Nodes => format!("type {address};"),
+        }
     }
 }
 
@@ -94,53 +118,35 @@ pub fn base(family: IpFamily) -> String {
     )
 }
 
-/// Returns the rules of a policy for a direction, if it isolates pods in it.
-fn rules_of<'a>(policy: &'a NetworkPolicy, direction: &str) -> Option<&'a [NetworkPolicyRule]> {
-    policy
-        .spec
-        .policy_types
-        .iter()
-        .find(|kind| kind.eq_ignore_ascii_case(direction))?;
-
-    Some(if direction == "ingress" {
-        &policy.spec.ingress
-    } else {
-        &policy.spec.egress
-    })
-}
-
-/// The number makes the name unique. The API allows only characters in names that `nft` accepts.
-fn chain_of(policy: &NetworkPolicy, number: u64, direction: &str) -> String {
-    format!(
-        "{direction}-{number}-{:.40}/{:.50}",
-        policy.metadata.namespace, policy.metadata.name
-    )
-}
-
 /// Compiles a pod that these policies select. It can always reach itself through a Service.
 pub fn pod(address: IpAddr, policies: &[(&NetworkPolicy, u64)]) -> TableObjects {
     let ip = syntax(IpFamily::of(address)).ip;
     let mut objects = TableObjects::default();
 
-    for (direction, peer) in DIRECTIONS {
-        let isolating = policies
-            .iter()
-            .filter(|(policy, _)| rules_of(policy, direction).is_some());
+    for direction in Direction::ALL {
+        let mut rules = Vec::new();
 
-        let mut rules: Vec<String> = isolating
-            .map(|(policy, number)| format!("jump {}", chain_of(policy, *number, direction)))
-            .collect();
-
-        if !rules.is_empty() {
-            rules.push(format!("{ip} {peer} != {address} counter drop"));
-            let chain = format!("{direction}-{address}").replace(':', "_");
-
-            objects
-                .verdicts
-                .insert((direction, address.to_string()), format!("jump {chain}"));
-
-            objects.chains.insert(chain, rules);
+        for (policy, number) in policies {
+            if rules_of(policy, direction).is_some() {
+                rules.push(format!("jump {}", chain_of(policy, *number, direction)));
+            }
         }
+
+        // A pod that no policy isolates accepts everything.
+        if rules.is_empty() {
+            continue;
+        }
+
+        rules.push(format!(
+            "{ip} {} != {address} counter drop",
+            direction.peer_field()
+        ));
+
+        let chain = format!("{}-{address}", direction.name()).replace(':', "_");
+        objects
+            .verdicts
+            .insert((direction.name(), address.to_string()), format!("jump {chain}"));
+        objects.chains.insert(chain, rules);
     }
 
     objects
@@ -155,135 +161,216 @@ pub fn policy(
     ingress_namespace: Option<&Labels>,
     set_of: &mut dyn FnMut(PeerGroup) -> String,
 ) -> TableObjects {
-    let ip = syntax(family).ip;
-    let mut objects = TableObjects::default();
-    let mut groups = BTreeSet::new();
-    let mut is_cut = false;
-
-    let mut set_of = |group: PeerGroup| {
-        let fits = groups.len() < GROUPS_MAX || groups.contains(&group);
-        is_cut |= !fits;
-        groups.extend(fits.then(|| group.clone()));
-        fits.then(|| set_of(group))
+    let mut compiler = PolicyCompiler {
+        policy,
+        family,
+        ingress_namespace,
+        set_of,
+        groups: BTreeSet::new(),
+        has_too_many_groups: false,
+        objects: TableObjects::default(),
     };
 
-    for (direction, field) in DIRECTIONS {
-        let Some(rules) = rules_of(policy, direction) else {
-            continue;
-        };
-
-        let chain = chain_of(policy, number, direction);
-        let field = format!("{ip} {field}");
-        let mut compiled = Vec::new();
-
-        for (index, rule) in rules.iter().enumerate() {
-            let allowed: Vec<String> = rule
-                .ports
-                .iter()
-                .filter_map(|port| ports(port, ip, &mut set_of))
-                .collect();
-
-            let verdict = match allowed.as_slice() {
-                [] if rule.ports.is_empty() => "accept".to_owned(),
-                [one] => one.clone(),
-                // Otherwise the number of rules would be that of the peers times that of the ports.
-                _ => {
-                    objects.chains.insert(format!("{chain}/{index}"), allowed);
-                    format!("jump {chain}/{index}")
-                }
-            };
-
-            for peer in &rule.peers {
-                match &peer.ip_block {
-                    Some(found) => compiled
-                        .extend(block(found, family, &field).map(|matches| format!("{matches} {verdict}"))),
-                    None => compiled
-                        .extend(set_of(group(policy, peer)).map(|set| format!("{field} @{set} {verdict}"))),
-                }
-            }
-
-            let selects_proxy = |labels| rule.peers.iter().any(|peer| ingress::is_selected(peer, labels));
-
-            if direction == "ingress" && ingress_namespace.is_some_and(selects_proxy) {
-                let packets = ingress::packets(family);
-
-                compiled.extend(
-                    set_of(PeerGroup::Nodes).map(|set| format!("{field} @{set} {packets} {verdict}")),
-                );
-            }
-
-            compiled.extend(rule.peers.is_empty().then_some(verdict));
+    for direction in Direction::ALL {
+        if let Some(rules) = rules_of(policy, direction) {
+            compiler.add_chain(chain_of(policy, number, direction), direction, rules);
         }
-
-        objects.chains.insert(chain, compiled);
     }
 
-    if is_cut {
+    if compiler.has_too_many_groups {
         let policy = policy.metadata.key();
         tracing::warn!(%policy, limit = GROUPS_MAX, "a NetworkPolicy has too many selectors and port names; the last ones allow nothing");
     }
 
-    objects
+    compiler.objects
 }
 
-fn group(policy: &NetworkPolicy, peer: &NetworkPolicyPeer) -> PeerGroup {
-    let pods = peer.pod_selector.clone().unwrap_or_default();
+/// Collects the chains of one policy in one address family.
+struct PolicyCompiler<'a> {
+    policy: &'a NetworkPolicy,
+    family: IpFamily,
+    ingress_namespace: Option<&'a Labels>,
+    set_of: &'a mut dyn FnMut(PeerGroup) -> String,
+    /// The groups that count towards [`GROUPS_MAX`].
+    groups: BTreeSet<PeerGroup>,
+    has_too_many_groups: bool,
+    objects: TableObjects,
+}
 
-    match &peer.namespace_selector {
-        Some(namespaces) => PeerGroup::Namespaces(namespaces.clone(), pods),
-        None => PeerGroup::Namespace(policy.metadata.namespace.clone(), pods),
+impl PolicyCompiler<'_> {
+    fn add_chain(&mut self, chain: String, direction: Direction, rules: &[NetworkPolicyRule]) {
+        let field = format!("{} {}", syntax(self.family).ip, direction.peer_field());
+        let mut compiled = Vec::new();
+
+        for (index, rule) in rules.iter().enumerate() {
+            let verdict = self.verdict(rule, &chain, index);
+
+            // A rule without peers allows all of them.
+            if rule.peers.is_empty() {
+                compiled.push(verdict);
+                continue;
+            }
+
+            for peer in &rule.peers {
+                if let Some(condition) = self.peer_condition(peer, &field) {
+                    compiled.push(format!("{condition} {verdict}"));
+                }
+            }
+
+            // The ingress proxy is not a pod: it connects from the addresses of the nodes.
+            if direction == Direction::Ingress
+                && self.selects_ingress_proxy(rule)
+                && let Some(set) = self.set(PeerGroup::Nodes)
+            {
+                let packets = ingress::packets(self.family);
+                compiled.push(format!("{field} @{set} {packets} {verdict}"));
+            }
+        }
+
+        self.objects.chains.insert(chain, compiled);
+    }
+
+    /// Returns the statement that accepts a packet of a peer if the rule allows its port.
+    fn verdict(&mut self, rule: &NetworkPolicyRule, chain: &str, index: usize) -> String {
+        if rule.ports.is_empty() {
+            return "accept".to_owned();
+        }
+
+        let mut allowed: Vec<String> = rule
+            .ports
+            .iter()
+            .filter_map(|entry| self.port_rule(entry))
+            .collect();
+
+        if allowed.len() == 1 {
+            return allowed.remove(0);
+        }
+
+        // Without a chain for the ports, the number of rules would be that of the peers times that of the ports.
+        self.objects.chains.insert(format!("{chain}/{index}"), allowed);
+        format!("jump {chain}/{index}")
+    }
+
+    /// Returns the rule that accepts one entry of `ports`, or `None` if the entry allows nothing.
+    fn port_rule(&mut self, entry: &Value) -> Option<String> {
+        let protocol = protocol(entry["protocol"].as_str())?;
+
+        let numbers = match &entry["port"] {
+            Value::Null => String::new(),
+            Value::String(name) => {
+                let set = self.set(PeerGroup::Port(name.clone(), protocol))?;
+                format!("{} daddr . th dport @{set}", syntax(self.family).ip)
+            }
+            number => {
+                let first = port(number)?;
+
+                match port(&entry["endPort"]) {
+                    Some(last) if last > first => format!("th dport {first}-{last}"),
+                    _ => format!("th dport {first}"),
+                }
+            }
+        };
+
+        Some(format!("meta l4proto {} {numbers} accept", protocol.name()))
+    }
+
+    /// Returns the expression that matches the packets of a peer, or `None` if the peer allows nothing.
+    fn peer_condition(&mut self, peer: &NetworkPolicyPeer, field: &str) -> Option<String> {
+        if let Some(block) = &peer.ip_block {
+            return block_condition(block, self.family, field);
+        }
+
+        let pods = peer.pod_selector.clone().unwrap_or_default();
+
+        let group = match &peer.namespace_selector {
+            Some(namespaces) => PeerGroup::Namespaces(namespaces.clone(), pods),
+            None => PeerGroup::Namespace(self.policy.metadata.namespace.clone(), pods),
+        };
+
+        let set = self.set(group)?;
+        Some(format!("{field} @{set}"))
+    }
+
+    fn selects_ingress_proxy(&self, rule: &NetworkPolicyRule) -> bool {
+        let Some(labels) = self.ingress_namespace else {
+            return false;
+        };
+
+        rule.peers.iter().any(|peer| ingress::is_selected(peer, labels))
+    }
+
+    /// Returns the name of the set of a group, or `None` if the group is beyond the limit.
+    fn set(&mut self, group: PeerGroup) -> Option<String> {
+        if self.groups.len() >= GROUPS_MAX && !self.groups.contains(&group) {
+            self.has_too_many_groups = true;
+            return None;
+        }
+
+        self.groups.insert(group.clone());
+        Some((self.set_of)(group))
     }
 }
 
-/// A block of the other family, or with a range that cannot be read, allows nothing.
-fn block(block: &Value, family: IpFamily, field: &str) -> Option<String> {
-    let range = |value: &Value| {
-        let range = IpRange::parse(text(value)).filter(|range| range.family() == family)?;
-        Some(IpRange::around(range.first(), range.bits()))
-    };
-
-    let mut except = items(&block["except"])
+/// Returns the rules of a policy for a direction, if it isolates pods in it.
+fn rules_of(policy: &NetworkPolicy, direction: Direction) -> Option<&[NetworkPolicyRule]> {
+    let isolates = policy
+        .spec
+        .policy_types
         .iter()
-        .map(range)
-        .collect::<Option<Vec<_>>>()?;
+        .any(|kind| kind.eq_ignore_ascii_case(direction.name()));
 
-    // The ranges in a set must not overlap.
-    except.sort();
-    except.dedup_by(|next, kept| kept.contains(next.first()));
-    let within = range(&block["cidr"])?;
+    if !isolates {
+        return None;
+    }
 
-    let except = except
-        .iter()
-        .map(IpRange::to_string)
-        .collect::<Vec<_>>()
-        .join(", ");
-
-    Some(if except.is_empty() {
-        format!("{field} {within}")
-    } else {
-        format!("{field} {within} {field} != {{ {except} }}")
-    })
+    match direction {
+        Direction::Ingress => Some(&policy.spec.ingress),
+        Direction::Egress => Some(&policy.spec.egress),
+    }
 }
 
-/// Returns the rule that accepts one entry of `ports`.
-fn ports(entry: &Value, ip: &str, set_of: &mut dyn FnMut(PeerGroup) -> Option<String>) -> Option<String> {
-    let protocol = protocol(entry["protocol"].as_str())?;
+/// The number makes the name unique. The API allows only characters in names that `nft` accepts.
+fn chain_of(policy: &NetworkPolicy, number: u64, direction: Direction) -> String {
+    format!(
+        "{}-{number}-{:.40}/{:.50}",
+        direction.name(),
+        policy.metadata.namespace,
+        policy.metadata.name
+    )
+}
 
-    let numbers = match &entry["port"] {
-        Value::Null => String::new(),
-        Value::String(name) => {
-            format!(
-                "{ip} daddr . th dport @{}",
-                set_of(PeerGroup::Port(name.clone(), protocol))?
-            )
-        }
-        first => match (port(first)?, port(&entry["endPort"])) {
-            (first, Some(last)) if last > first => format!("th dport {first}-{last}"),
-            (first, _) => format!("th dport {first}"),
-        },
-    };
+/// A block of the other family, or with a range that cannot be read, allows nothing.
+fn block_condition(block: &Value, family: IpFamily, field: &str) -> Option<String> {
+    let within = range_of(&block["cidr"], family)?;
+    let mut exceptions = Vec::new();
 
-    Some(format!("meta l4proto {} {numbers} accept", protocol.name()))
+    for exception in items(&block["except"]) {
+        exceptions.push(range_of(exception, family)?);
+    }
+
+    if exceptions.is_empty() {
+        return Some(format!("{field} {within}"));
+    }
+
+    // The ranges in a set must not overlap.
+    exceptions.sort();
+    exceptions.dedup_by(|next, kept| kept.contains(next.first()));
+
+    let exceptions: Vec<String> = exceptions.iter().map(IpRange::to_string).collect();
+    Some(format!(
+        "{field} {within} {field} != {{ {} }}",
+        exceptions.join(", ")
+    ))
+}
+
+fn range_of(cidr: &Value, family: IpFamily) -> Option<IpRange> {
+    let range = IpRange::parse(text(cidr))?;
+
+    if range.family() != family {
+        return None;
+    }
+
+    Some(IpRange::around(range.first(), range.bits()))
 }
 
 #[cfg(test)]

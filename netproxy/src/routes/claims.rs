@@ -103,9 +103,9 @@ pub(super) fn unused<'a, T: Ord + Copy + 'a>(
 mod tests {
     use super::*;
 
-    /// The nodes from the oldest to the newest, each with its ranges and its key. The result is `LOSER>WINNER …`.
+    /// The nodes from the oldest to the newest, each as its name, its ranges and its key.
     #[track_caller]
-    fn check(nodes: &[&'static str], expected: &str) {
+    fn check(nodes: &[&'static str], expected: &[&str]) {
         let claim = |(second, text): (i64, &&'static str)| -> (&str, NodeNetworkClaim) {
             let (name, rest) = text.split_once(' ').expect("a claim");
 
@@ -133,33 +133,36 @@ mod tests {
 
         let found: Vec<String> = found
             .iter()
-            .map(|(loser, winner)| format!("{loser}>{winner}"))
+            .map(|(loser, winner)| format!("{loser} loses to {winner}"))
             .collect();
 
-        assert_eq!(found.join(" "), expected);
+        assert_eq!(found, expected);
     }
 
     #[test]
     fn one_node_keeps_a_range_or_a_key() {
         check(
             &["a 10.244.0.0/24 fd00::/64 k", "b 10.244.1.0/24 fd00:0:0:1::/64 l"],
-            "",
+            &[],
         );
 
-        check(&["b 10.244.0.0/24", "a 10.244.0.0/24"], "a>b");
-        check(&["a 10.244.0.0/24", "b 10.244.0.128/25"], "b>a");
-        check(&["a 10.244.0.0/24 fd00::/64", "b 10.244.1.0/24 fd00::/64"], "b>a");
+        check(&["b 10.244.0.0/24", "a 10.244.0.0/24"], &["a loses to b"]);
+        check(&["a 10.244.0.0/24", "b 10.244.0.128/25"], &["b loses to a"]);
+        check(
+            &["a 10.244.0.0/24 fd00::/64", "b 10.244.1.0/24 fd00::/64"],
+            &["b loses to a"],
+        );
 
         check(
             &["wide 10.244.0.0/16", "a 10.244.1.0/24", "b 10.244.2.0/24"],
-            "wide>b",
+            &["wide loses to b"],
         );
 
-        check(&["a 10.244.0.0/24", "own 10.244.0.0/25"], "a>own");
+        check(&["a 10.244.0.0/24", "own 10.244.0.0/25"], &["a loses to own"]);
 
         check(
             &["a 10.244.0.0/24 k", "b 10.244.1.0/24 k", "c 10.244.1.0/24 l"],
-            "b>a",
+            &["b loses to a"],
         );
     }
 }

@@ -28,7 +28,7 @@ type FrontendSocket = (Option<IpAddr>, FrontendKey);
 pub(super) struct SyncBacklog {
     waiting: BTreeMap<ServiceId, PendingChanges>,
     /// The Services in `queued`, in their order. Some may have no changes any more.
-    turns: FairQueue<ServiceId>,
+    order: FairQueue<ServiceId>,
     queued: BTreeSet<ServiceId>,
     /// The sockets that waiting changes give up. No other change may take one first.
     released: BTreeMap<FrontendSocket, (ServiceId, FrontendKey)>,
@@ -124,7 +124,7 @@ impl SyncBacklog {
         let mut unfinished = Vec::new();
 
         while step.size < STEP_SIZE
-            && let Some(id) = self.turns.pop()
+            && let Some(id) = self.order.pop()
         {
             self.queued.remove(&id);
 
@@ -297,7 +297,7 @@ impl SyncBacklog {
 
     fn queue(&mut self, id: &ServiceId) {
         if self.has(id) && !self.rejected.contains_key(id) && self.queued.insert(id.clone()) {
-            self.turns.push(&id.namespace, id.clone());
+            self.order.push(&id.namespace, id.clone());
         }
     }
 }

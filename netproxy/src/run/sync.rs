@@ -48,7 +48,7 @@ pub(super) struct ServiceProxy<P> {
     fixed: Vec<Frontend>,
     applied: AppliedFrontends,
     backlog: SyncBacklog,
-    plane: P,
+    proxier: P,
     pod_set: Option<PodSet>,
     /// Whether the kernel has what `applied` says.
     is_applied: bool,
@@ -62,7 +62,7 @@ impl<P: Proxier> ServiceProxy<P> {
     pub(super) fn new(
         options: &ServiceProxyOptions,
         inputs: ProxyInputs,
-        plane: P,
+        proxier: P,
         outputs: SyncOutputs,
     ) -> Self {
         Self {
@@ -74,7 +74,7 @@ impl<P: Proxier> ServiceProxy<P> {
             outputs,
             applied: AppliedFrontends::default(),
             backlog: SyncBacklog::default(),
-            plane,
+            proxier,
             pod_set: options.foreign_pods.clone().map(PodSet::new),
             is_applied: false,
             metrics: options.metrics.clone(),
@@ -119,7 +119,7 @@ impl<P: Proxier> ServiceProxy<P> {
                 Some(()) = OptionFuture::from(self.pod_set.as_mut().map(PodSet::changed)), if self.is_applied => {
                     self.apply_pods().await
                 }
-                () = self.plane.wait_for_work(), if self.is_applied => self.plane.maintain().await,
+                () = self.proxier.wait_for_work(), if self.is_applied => self.proxier.maintain().await,
             };
 
             if let Err(error) = result {
@@ -139,7 +139,7 @@ impl<P: Proxier> ServiceProxy<P> {
             self.metrics.failed();
 
             let fault = self
-                .plane
+                .proxier
                 .probe()
                 .await
                 .err()
@@ -196,7 +196,7 @@ impl<P: Proxier> ServiceProxy<P> {
     async fn reset(&mut self) -> io::Result<()> {
         let began = Instant::now();
         let all = self.applied.all();
-        contained(self.plane.reset(&self.fixed, &all)).await?;
+        contained(self.proxier.reset(&self.fixed, &all)).await?;
         self.apply_pods().await?;
 
         // Before the first rules, the kernel may not have connection tracking.
@@ -218,7 +218,7 @@ impl<P: Proxier> ServiceProxy<P> {
         self.collect();
         let step = self.backlog.next(began);
 
-        if let Err(error) = contained(self.plane.change(&step.changes)).await {
+        if let Err(error) = contained(self.proxier.change(&step.changes)).await {
             if let Some(id) = self.backlog.reject(step, Instant::now()) {
                 self.outputs.reports.rejection(&self.inputs, &id, &error);
             }
@@ -302,7 +302,7 @@ impl<P: Proxier> ServiceProxy<P> {
     }
 }
 
-/// A plane is reset after an error, so a panic in it can count as a rejection.
+/// A proxier is reset after an error, so a panic in it can count as a rejection.
 async fn contained(work: impl Future<Output = io::Result<()>>) -> io::Result<()> {
     let ended = panics::contained(COMPONENT, "", work).await;
     ended.unwrap_or_else(|| Err(io::Error::other("the proxy panicked; see the log above")))

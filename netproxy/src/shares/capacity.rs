@@ -61,7 +61,7 @@ struct HolderState {
 }
 
 impl CapacityPool {
-    /// An empty room.
+    /// An empty pool.
     pub fn new(bytes_max: usize, slots_max: usize) -> Self {
         Self(Arc::new(CapacityTotals {
             limits: [bytes_max, slots_max].map(AtomicUsize::new),
@@ -243,13 +243,13 @@ impl CapacityHold {
     }
 
     fn change(&self, measure: usize, old: usize, new: usize) {
-        let HolderRegistration(room, holder) = &*self.0;
+        let HolderRegistration(pool, holder) = &*self.0;
         let mut state = locked(&holder.state);
         state.amounts[measure] = state.amounts[measure] + new - old;
 
         let total = match (state.is_evicted, measure) {
-            (false, _) => &room.0.used[measure],
-            (true, BYTES) => &room.0.leaving,
+            (false, _) => &pool.0.used[measure],
+            (true, BYTES) => &pool.0.leaving,
             (true, _) => return,
         };
 
@@ -258,10 +258,10 @@ impl CapacityHold {
         let bytes = state.amounts[BYTES];
         drop(state);
 
-        if new > old && room.is_flooded_by(bytes) {
-            room.evict(holder);
+        if new > old && pool.is_flooded_by(bytes) {
+            pool.evict(holder);
         } else if new > old {
-            room.make_room(measure);
+            pool.make_room(measure);
         }
     }
 }
@@ -285,13 +285,13 @@ impl Drop for MemoryCharge {
 
 impl Drop for HolderRegistration {
     fn drop(&mut self) {
-        let Self(room, holder) = self;
-        let mut holders = locked(&room.0.holders);
+        let Self(pool, holder) = self;
+        let mut holders = locked(&pool.0.holders);
         holders.remove(&holder.number);
         let state = locked(&holder.state);
 
         if !state.is_evicted {
-            room.0.used[SLOTS].fetch_sub(state.amounts[SLOTS], SeqCst);
+            pool.0.used[SLOTS].fetch_sub(state.amounts[SLOTS], SeqCst);
         }
     }
 }
@@ -300,62 +300,124 @@ impl Drop for HolderRegistration {
 mod tests {
     use super::*;
 
-    /// Each word is a request for one of six slots: the letter of its namespace and the digit of its client. `!` follows the
-    /// requests that are evicted.
+    /// A request for a slot, and what is expected to become of it.
+    struct SlotRequest {
+        namespace: &'static str,
+        client: u8,
+        is_evicted: bool,
+    }
+
+    fn kept(namespace: &'static str, client: u8) -> SlotRequest {
+        SlotRequest {
+            namespace,
+            client,
+            is_evicted: false,
+        }
+    }
+
+    fn evicted(namespace: &'static str, client: u8) -> SlotRequest {
+        SlotRequest {
+            namespace,
+            client,
+            is_evicted: true,
+        }
+    }
+
+    /// Makes the requests in order, in a pool of six slots.
     #[track_caller]
-    fn check(expected: &str) {
-        let room = CapacityPool::new(usize::MAX, 6);
-        let words = expected.replace('!', "");
+    fn check(requests: &[SlotRequest]) {
+        let pool = CapacityPool::new(usize::MAX, 6);
+        let mut holds = Vec::new();
 
-        let enter = |word: &str| {
-            let hold = room.enter([127, 0, 0, word.as_bytes()[1]].into(), None);
-            hold.assign(&word[..1].into());
+        for request in requests {
+            let hold = pool.enter([127, 0, 0, request.client].into(), None);
+            hold.assign(&request.namespace.into());
             hold.take_slot();
-            (word.to_owned(), hold)
-        };
+            holds.push(hold);
+        }
 
-        let holds: Vec<_> = words.split(' ').map(enter).collect();
+        let found: Vec<bool> = holds
+            .into_iter()
+            .map(|hold| hold.eviction().is_cancelled())
+            .collect();
+        let expected: Vec<bool> = requests.iter().map(|request| request.is_evicted).collect();
+        assert_eq!(found, expected);
 
-        let shown = |(word, hold): (String, CapacityHold)| {
-            if hold.eviction().is_cancelled() {
-                word + "!"
-            } else {
-                word
-            }
-        };
-
-        assert_eq!(
-            holds.into_iter().map(shown).collect::<Vec<_>>().join(" "),
-            expected
-        );
-
-        assert_eq!(room.used(), [0, 0]);
+        assert_eq!(pool.used(), [0, 0]);
     }
 
     #[test]
     fn the_party_that_holds_the_most_makes_room() {
-        check("a1 a1 a1 a1 a1 a1 a1!");
-        check("a1 a1 a1 a1 a1! a1! b2 a3");
-        check("a1 a1 a1! a1! a1! a1! b1 b1 c1 c1");
-        check("a1 a2 a3 a4 a5 a5! b6");
-        check("a1 b1 c1 d1 e1 e1! e2");
+        check(&[
+            kept("a", 1),
+            kept("a", 1),
+            kept("a", 1),
+            kept("a", 1),
+            kept("a", 1),
+            kept("a", 1),
+            evicted("a", 1),
+        ]);
+
+        check(&[
+            kept("a", 1),
+            kept("a", 1),
+            kept("a", 1),
+            kept("a", 1),
+            evicted("a", 1),
+            evicted("a", 1),
+            kept("b", 2),
+            kept("a", 3),
+        ]);
+
+        check(&[
+            kept("a", 1),
+            kept("a", 1),
+            evicted("a", 1),
+            evicted("a", 1),
+            evicted("a", 1),
+            evicted("a", 1),
+            kept("b", 1),
+            kept("b", 1),
+            kept("c", 1),
+            kept("c", 1),
+        ]);
+
+        check(&[
+            kept("a", 1),
+            kept("a", 2),
+            kept("a", 3),
+            kept("a", 4),
+            kept("a", 5),
+            evicted("a", 5),
+            kept("b", 6),
+        ]);
+
+        check(&[
+            kept("a", 1),
+            kept("b", 1),
+            kept("c", 1),
+            kept("d", 1),
+            kept("e", 1),
+            evicted("e", 1),
+            kept("e", 2),
+        ]);
     }
 
     #[test]
     fn a_stalled_holder_loses_its_connection_and_its_bytes_count_until_they_are_free() {
-        let room = CapacityPool::new(100, 0);
+        let pool = CapacityPool::new(100, 0);
         let client = IpAddr::from([127, 0, 0, 1]);
-        let connection = room.enter(client, None);
-        let small = room.enter(client, None);
-        let large = room.enter(client, Some(&connection));
+        let connection = pool.enter(client, None);
+        let small = pool.enter(client, None);
+        let large = pool.enter(client, Some(&connection));
         large.set_stalled(true);
         let charges = (large.charge(90), small.charge(20));
         let is_evicted = |hold: &CapacityHold| hold.eviction().is_cancelled();
         assert_eq!([&small, &large, &connection].map(is_evicted), [false, true, true]);
-        let is_admitted = |bytes| !is_evicted(&room.enter(client, None).charge(bytes).0);
+        let is_admitted = |bytes| !is_evicted(&pool.enter(client, None).charge(bytes).0);
         assert_eq!([60, 10].map(is_admitted), [false, true]);
         drop(charges);
         assert!(is_admitted(60));
-        assert_eq!(room.used(), [0, 0]);
+        assert_eq!(pool.used(), [0, 0]);
     }
 }

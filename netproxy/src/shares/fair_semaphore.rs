@@ -18,7 +18,7 @@ pub struct FairSemaphore(Arc<Mutex<FairSchedule>>);
 #[derive(Debug)]
 pub struct FairPermit {
     /// `None` if the turn has not reached its waiter.
-    turns: Option<FairSemaphore>,
+    semaphore: Option<FairSemaphore>,
     namespace: Arc<str>,
     began: Instant,
 }
@@ -87,7 +87,7 @@ impl FairSemaphore {
 }
 
 impl FairSchedule {
-    fn grant(&mut self, turns: &FairSemaphore) {
+    fn grant(&mut self, semaphore: &FairSemaphore) {
         while self.free > 0 {
             let ready = self.namespaces.iter_mut().filter(|(_, waiting)| {
                 !waiting.waiters.is_empty() && waiting.running < self.of_namespace_max
@@ -98,19 +98,19 @@ impl FairSchedule {
                 break;
             };
 
-            let turn = FairPermit {
-                turns: Some(turns.clone()),
+            let permit = FairPermit {
+                semaphore: Some(semaphore.clone()),
                 namespace: namespace.clone(),
                 began: Instant::now(),
             };
 
-            match waiting.next().send(turn) {
+            match waiting.next().send(permit) {
                 Ok(()) => {
                     waiting.running += 1;
                     self.free -= 1;
                     self.clock = self.clock.max(waiting.used);
                 }
-                Err(mut turn) => turn.turns = None,
+                Err(mut permit) => permit.semaphore = None,
             }
         }
 
@@ -142,8 +142,8 @@ impl NamespaceWaiters {
 
 impl Drop for FairPermit {
     fn drop(&mut self) {
-        let Some(turns) = &self.turns else { return };
-        let mut schedule = locked(&turns.0);
+        let Some(semaphore) = &self.semaphore else { return };
+        let mut schedule = locked(&semaphore.0);
         schedule.free += 1;
 
         if let Some(waiting) = schedule.namespaces.get_mut(&self.namespace) {
@@ -151,7 +151,7 @@ impl Drop for FairPermit {
             waiting.used += self.began.elapsed();
         }
 
-        schedule.grant(turns);
+        schedule.grant(semaphore);
     }
 }
 
@@ -171,11 +171,11 @@ mod tests {
 
     /// Each word is a job: the letter of its namespace, the digit of its client, and its seconds. Returns their order.
     async fn order(jobs: &str) -> String {
-        let turns = FairSemaphore::new(1, 1);
+        let semaphore = FairSemaphore::new(1, 1);
         let done = Mutex::new(Vec::new());
 
         let run = async |job: &str| {
-            let _turn = turns
+            let _permit = semaphore
                 .take(&job[..1].into(), [127, 0, 0, job.as_bytes()[1]].into())
                 .await;
 
@@ -184,7 +184,7 @@ mod tests {
         };
 
         futures::future::join_all(jobs.split(' ').map(run)).await;
-        assert!(locked(&turns.0).namespaces.is_empty());
+        assert!(locked(&semaphore.0).namespaces.is_empty());
         locked(&done).join(" ")
     }
 
@@ -196,10 +196,10 @@ mod tests {
 
     #[tokio::test]
     async fn a_namespace_leaves_turns_to_the_others_and_a_dropped_waiter_is_forgotten() {
-        let turns = FairSemaphore::new(3, 2);
+        let semaphore = FairSemaphore::new(3, 2);
 
         let take = |namespace: &str| {
-            turns
+            semaphore
                 .take(&namespace.into(), [127, 0, 0, 1].into())
                 .now_or_never()
         };
@@ -211,8 +211,8 @@ mod tests {
             [true, true, false, true, false]
         );
 
-        assert_eq!(turns.count(), 3);
+        assert_eq!(semaphore.count(), 3);
         drop(taken);
-        assert_eq!(turns.count(), 0);
+        assert_eq!(semaphore.count(), 0);
     }
 }

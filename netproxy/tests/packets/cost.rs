@@ -28,11 +28,11 @@ pub fn sizes() -> Vec<u32> {
 
 /// Returns the bytes that the change of one Service takes, for each number of Services, and prints all measurements.
 #[allow(clippy::print_stderr, reason = "the figures are for people")]
-pub fn measure<P: Proxier>(name: &str, runtime: &Runtime, plane: &mut P) -> Vec<u64> {
+pub fn measure<P: Proxier>(name: &str, runtime: &Runtime, proxier: &mut P) -> Vec<u64> {
     sizes()
         .into_iter()
         .map(|size| {
-            let cost = measure_one(size, runtime, plane);
+            let cost = measure_one(size, runtime, proxier);
 
             eprintln!(
                 "{name}: one changed service among {size}: {} bytes, {:.2} CPU-ms, {:.2} ms; all at once: {} bytes, \
@@ -61,7 +61,7 @@ struct Costs {
     change: Cost,
 }
 
-fn measure_one<P: Proxier>(size: u32, runtime: &Runtime, plane: &mut P) -> Costs {
+fn measure_one<P: Proxier>(size: u32, runtime: &Runtime, proxier: &mut P) -> Costs {
     let mut state = ServiceModel::default();
 
     for number in 0..size {
@@ -74,22 +74,22 @@ fn measure_one<P: Proxier>(size: u32, runtime: &Runtime, plane: &mut P) -> Costs
     let all: BTreeSet<ServiceId> = state.services().cloned().collect();
     let changes = applied.changes(&all, |id| state.frontends(id, "here"));
 
-    let begin = cost(plane, |plane| {
+    let begin = cost(proxier, |proxier| {
         runtime
-            .block_on(plane.reset(&[], &changes))
+            .block_on(proxier.reset(&[], &changes))
             .expect("the kernel takes them")
     });
 
     applied.record(changes);
 
-    let mut change = cost(plane, |plane| {
+    let mut change = cost(proxier, |proxier| {
         for round in 0..CHANGES {
             let (service, slice) = objects(size / 2, 2 + round % 2);
             state.set_slice(slice);
             let changes = applied.changes(&BTreeSet::from([service.id]), |id| state.frontends(id, "here"));
 
             runtime
-                .block_on(plane.change(&changes))
+                .block_on(proxier.change(&changes))
                 .expect("the kernel takes the change");
 
             applied.record(changes);
@@ -102,15 +102,15 @@ fn measure_one<P: Proxier>(size: u32, runtime: &Runtime, plane: &mut P) -> Costs
     Costs { begin, change }
 }
 
-fn cost<P: Proxier>(plane: &mut P, act: impl FnOnce(&mut P)) -> Cost {
-    let bytes = plane.sent_bytes();
+fn cost<P: Proxier>(proxier: &mut P, act: impl FnOnce(&mut P)) -> Cost {
+    let bytes = proxier.sent_bytes();
     let cpu = cpu();
     let began = Instant::now();
-    act(plane);
+    act(proxier);
     let wall = began.elapsed();
 
     Cost {
-        bytes: plane.sent_bytes() - bytes,
+        bytes: proxier.sent_bytes() - bytes,
         cpu: self::cpu() - cpu,
         wall,
     }

@@ -1,4 +1,4 @@
-//! Tests Services by sending packets through the kernel, in network namespaces and with every plane.
+//! Tests Services by sending packets through the kernel, in network namespaces and with every proxier.
 //!
 //! `cases` is a table of single requests, `scenarios` contains sequences of changes and requests, and `cost` measures
 //! the cost of a change. `service` parses the notation for Services, `net` creates the hosts, and `request` sends
@@ -51,9 +51,9 @@ fn ipvs_handles_every_case() {
     };
 
     net.inside("node", || match proxiers::ipvs() {
-        Ok(plane) => {
-            run_all(&net, ProxierFixture::new(&net, plane))
-                .into_plane()
+        Ok(proxier) => {
+            run_all(&net, ProxierFixture::new(&net, proxier))
+                .into_proxier()
                 .remove_all()
                 .expect("everything can be removed");
 
@@ -90,8 +90,8 @@ fn cost_with_nftables_depends_only_on_the_change() {
     };
 
     net.inside("node", || {
-        let (runtime, mut plane) = proxiers::nftables(true);
-        assert_constant(&cost::measure("nftables", &runtime, &mut plane));
+        let (runtime, mut proxier) = proxiers::nftables(true);
+        assert_constant(&cost::measure("nftables", &runtime, &mut proxier));
     });
 }
 
@@ -102,7 +102,7 @@ fn cost_with_ipvs_depends_only_on_the_change() {
     };
 
     net.inside("node", || match proxiers::ipvs() {
-        Ok((runtime, mut plane)) => assert_constant(&cost::measure("ipvs", &runtime, &mut plane)),
+        Ok((runtime, mut proxier)) => assert_constant(&cost::measure("ipvs", &runtime, &mut proxier)),
         Err(error) => net::skip(&format!("the kernel does not support IPVS: {error}")),
     });
 }
@@ -121,7 +121,7 @@ fn ipvs_and_nftables_forward_sctp() {
         sctp::check(&net, ProxierFixture::new(&net, proxiers::nftables(true)));
 
         match proxiers::ipvs() {
-            Ok(plane) => sctp::check(&net, ProxierFixture::new(&net, plane)),
+            Ok(proxier) => sctp::check(&net, ProxierFixture::new(&net, proxier)),
             Err(error) => net::skip(&format!("the kernel does not support IPVS: {error}")),
         }
     });

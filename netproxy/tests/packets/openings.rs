@@ -51,8 +51,8 @@ const NODES: &[(&str, &str, &[Case])] = &[
     ),
 ];
 
-/// Tests every row, each node with a new plane, and returns the differences.
-pub fn run<P: TestedProxier>(net: &Net, plane: impl Fn(&OpenRanges) -> (Runtime, P)) -> Vec<String> {
+/// Tests every row, each node with a new proxier, and returns the differences.
+pub fn run<P: TestedProxier>(net: &Net, proxier: impl Fn(&OpenRanges) -> (Runtime, P)) -> Vec<String> {
     let proxy = |ranges: &str, external: &str| {
         let ranges = OpenRanges::new(
             ranges
@@ -68,7 +68,7 @@ pub fn run<P: TestedProxier>(net: &Net, plane: impl Fn(&OpenRanges) -> (Runtime,
         let [node, bridge] =
             ["nodeport", "bridge"].map(|to| FAMILIES.map(|family| net.destination(to, family).ip()));
 
-        let mut proxied = ProxierFixture::new(net, plane(&ranges));
+        let mut proxied = ProxierFixture::new(net, proxier(&ranges));
 
         proxied.set_openings(NodeExposure::new(
             ranges,

@@ -18,48 +18,128 @@ use crate::net::{FAMILIES, Net, PORT};
 use crate::proxiers::{self, ProxierFixture, TestedProxier};
 use crate::request::Connection;
 
-/// The direction, its rules, and checks: `FROM>TO:ANSWER`, or `FROM>TO:TCP/UDP`. `-` is silence.
-const CASES: &[(&str, &str, &str)] = &[
+/// A request over TCP and one over UDP, each with the backend that has to answer it.
+struct Probe {
+    from: &'static str,
+    to: &'static str,
+    tcp: &'static str,
+    udp: &'static str,
+}
+
+const SILENCE: &str = "silence";
+
+const fn answered(from: &'static str, to: &'static str, backend: &'static str) -> Probe {
+    Probe {
+        from,
+        to,
+        tcp: backend,
+        udp: backend,
+    }
+}
+
+const fn dropped(from: &'static str, to: &'static str) -> Probe {
+    answered(from, to, SILENCE)
+}
+
+/// The direction of a policy for the pod `a`, its rules, and their effects.
+const CASES: &[(&str, &str, &[Probe])] = &[
     (
         "Ingress",
         "",
-        "b>a:- b>cluster:- client>nodeport:- node>a:a a>b:b",
+        &[
+            dropped("b", "a"),
+            dropped("b", "cluster"),
+            dropped("client", "nodeport"),
+            answered("node", "a", "a"),
+            answered("a", "b", "b"),
+        ],
     ),
-    ("Ingress", "{}", "c>a:a"),
+    ("Ingress", "{}", &[answered("c", "a", "a")]),
     (
         "Ingress",
         "{'from': [{'podSelector': {}}]}",
-        "b>a:a b>cluster:a c>cluster:-",
+        &[
+            answered("b", "a", "a"),
+            answered("b", "cluster", "a"),
+            dropped("c", "cluster"),
+        ],
     ),
     (
         "Ingress",
         "{'from': [{'namespaceSelector': {'matchLabels': {'name': 'y'}}}]}",
-        "c>cluster:a b>a:-",
+        &[answered("c", "cluster", "a"), dropped("b", "a")],
     ),
     (
         "Ingress",
         "{'from': [{'namespaceSelector': {}, 'podSelector': {'matchLabels': {'app': 'b'}}}]}",
-        "b>a:a c>a:-",
+        &[answered("b", "a", "a"), dropped("c", "a")],
     ),
     (
         "Ingress",
         "{'from': [{'ipBlock': {'cidr': '0.0.0.0/0', 'except': ['10.244.1.0/24', '10.244.1.4/30']}},
             {'ipBlock': {'cidr': '::/0', 'except': ['fd00:10:244:1::/64']}}]}",
-        "client>nodeport:a b>a:a c>a:-",
+        &[
+            answered("client", "nodeport", "a"),
+            answered("b", "a", "a"),
+            dropped("c", "a"),
+        ],
     ),
-    ("Ingress", "{'ports': [{'port': 'web'}]}", "b>cluster:a/-"),
+    (
+        "Ingress",
+        "{'ports': [{'port': 'web'}]}",
+        &[Probe {
+            from: "b",
+            to: "cluster",
+            tcp: "a",
+            udp: SILENCE,
+        }],
+    ),
     (
         "Ingress",
         "{'ports': [{'port': 80}, {'protocol': 'UDP', 'port': 8000, 'endPort': 8080}]}",
-        "b>cluster:-/a",
+        &[Probe {
+            from: "b",
+            to: "cluster",
+            tcp: SILENCE,
+            udp: "a",
+        }],
     ),
-    ("Egress", "", "a>b:- a>cluster:- a>node:n b>a:a"),
+    (
+        "Egress",
+        "",
+        &[
+            dropped("a", "b"),
+            dropped("a", "cluster"),
+            answered("a", "node", "n"),
+            answered("b", "a", "a"),
+        ],
+    ),
     (
         "Egress",
         "{'to': [{'podSelector': {'matchLabels': {'app': 'b'}}}], 'ports': [{'protocol': 'UDP'}]}",
-        "a>cluster:-/b a>c:-",
+        &[
+            Probe {
+                from: "a",
+                to: "cluster",
+                tcp: SILENCE,
+                udp: "b",
+            },
+            dropped("a", "c"),
+        ],
     ),
-    ("Egress", "{'ports': [{'port': 'web'}]}", "a>b:b/- a>c:-"),
+    (
+        "Egress",
+        "{'ports': [{'port': 'web'}]}",
+        &[
+            Probe {
+                from: "a",
+                to: "b",
+                tcp: "b",
+                udp: SILENCE,
+            },
+            dropped("a", "c"),
+        ],
+    ),
 ];
 
 struct Enforced {
@@ -152,18 +232,16 @@ pub fn run<P: TestedProxier>(net: &Net, proxied: &mut ProxierFixture<'_, P>) -> 
         );
     }
 
-    let mut check = |enforced: &mut Enforced, title: &str, checks: &str| {
+    let mut check = |enforced: &mut Enforced, title: &str, probes: &[Probe]| {
         enforced.commit();
 
-        for check in checks.replace('-', "silence").split(' ') {
-            let words: Vec<&str> = check.split(['>', ':', '/']).collect();
-            proxied.set(if words[0] == "a" { "b" } else { "a" });
-
+        for probe in probes {
+            proxied.set(if probe.from == "a" { "b" } else { "a" });
             wrong.extend(differences(
                 net,
                 title,
-                (words[0], words[1]),
-                [words[2], words[words.len() - 1]],
+                (probe.from, probe.to),
+                [probe.tcp, probe.udp],
             ));
         }
     };
@@ -176,29 +254,37 @@ pub fn run<P: TestedProxier>(net: &Net, proxied: &mut ProxierFixture<'_, P>) -> 
     enforced.commit();
     earlier.exchange().expect("an established connection goes on");
 
-    for (direction, rules, checks) in CASES {
+    for (direction, rules, probes) in CASES {
         enforced.policy("a", direction, rules);
-        check(&mut enforced, rules, checks);
+        check(&mut enforced, rules, probes);
     }
 
     enforced.policy("a", "Ingress", "{'from': [{'namespaceSelector': {'matchLabels': {'name': 'x'}}, 'podSelector': {'matchLabels': {'app': 'b'}}}]}");
     enforced.commit();
     enforced.pod(&ObjectKey::new("y", "c"), "b", false, &addresses("c"));
-    check(&mut enforced, "the label of a pod", "c>a:-");
+    check(&mut enforced, "the label of a pod", &[dropped("c", "a")]);
     enforced.namespace("y", "x");
-    check(&mut enforced, "the label of a namespace", "c>a:a");
+    check(
+        &mut enforced,
+        "the label of a namespace",
+        &[answered("c", "a", "a")],
+    );
     enforced.pod(&ObjectKey::new("y", "newer"), "c", false, &addresses("c"));
-    check(&mut enforced, "an address that is used again", "c>a:-");
+    check(
+        &mut enforced,
+        "an address that is used again",
+        &[dropped("c", "a")],
+    );
     enforced.pod(&ObjectKey::new("y", "forged"), "c", false, &addresses("a"));
 
     check(
         &mut enforced,
         "another node reports the address of the pod",
-        "c>a:- b>a:a",
+        &[dropped("c", "a"), answered("b", "a", "a")],
     );
 
     enforced.policy("a", "", "");
-    check(&mut enforced, "no policy", "c>a:a");
+    check(&mut enforced, "no policy", &[answered("c", "a", "a")]);
     let table = net.on_node("nft", &format!("list table ip {TABLE}"));
 
     wrong.extend(

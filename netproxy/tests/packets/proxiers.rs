@@ -1,4 +1,4 @@
-//! Drives a plane under test in the same way as the proxy's loop.
+//! Drives a proxier under test in the same way as the proxy's loop.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -16,7 +16,7 @@ use crate::service;
 /// How long to wait for drained backends. IPVS keeps the entry of a closed connection for two minutes.
 const DRAIN_MAX: Duration = Duration::from_secs(200);
 
-/// Properties of a plane that only tests need.
+/// Properties of a proxier that only tests need.
 pub trait TestedProxier: Proxier {
     /// How long client affinity can outlast its timeout after the last connection was closed.
     fn affinity_after_close(&self) -> Duration;
@@ -57,16 +57,16 @@ impl TestedProxier for IpvsProxier {
     }
 }
 
-/// A plane with its inputs. It works in the network namespace of the thread that created it.
+/// A proxier with its inputs. It works in the network namespace of the thread that created it.
 pub struct ProxierFixture<'a, P> {
     net: &'a Net,
-    plane: P,
+    proxier: P,
     state: ServiceModel,
     applied: AppliedFrontends,
     runtime: Runtime,
 }
 
-/// Returns a plane with nftables and a runtime for it.
+/// Returns a proxier with nftables and a runtime for it.
 pub fn nftables(wants_slots: bool) -> (Runtime, NftablesProxier) {
     nftables_at(wants_slots, &OpenRanges::default())
 }
@@ -81,7 +81,7 @@ pub fn nftables_at(wants_slots: bool, node_ports: &OpenRanges) -> (Runtime, Nfta
     )
 }
 
-/// Returns a plane with IPVS and a runtime for it.
+/// Returns a proxier with IPVS and a runtime for it.
 ///
 /// # Errors
 /// The kernel does not support IPVS.
@@ -94,19 +94,19 @@ pub fn ipvs_at(node_ports: &OpenRanges) -> io::Result<(Runtime, IpvsProxier)> {
     let runtime = runtime();
     let has_slots = runtime.block_on(netproxy::kernel::Nft.has_slots());
 
-    let plane = {
+    let proxier = {
         let _inside = runtime.enter();
         IpvsProxier::open(networks(has_slots, node_ports))?
     };
 
-    Ok((runtime, plane))
+    Ok((runtime, proxier))
 }
 
 impl<'a, P: TestedProxier> ProxierFixture<'a, P> {
     /// Starts with no Services.
-    pub fn new(net: &'a Net, (runtime, mut plane): (Runtime, P)) -> Self {
+    pub fn new(net: &'a Net, (runtime, mut proxier): (Runtime, P)) -> Self {
         runtime
-            .block_on(plane.reset(&[], &[]))
+            .block_on(proxier.reset(&[], &[]))
             .expect("the kernel is made ready");
 
         let mut state = ServiceModel::default();
@@ -115,7 +115,7 @@ impl<'a, P: TestedProxier> ProxierFixture<'a, P> {
 
         Self {
             net,
-            plane,
+            proxier,
             state,
             applied: AppliedFrontends::default(),
             runtime,
@@ -172,13 +172,13 @@ impl<'a, P: TestedProxier> ProxierFixture<'a, P> {
             .changes(changed, |id| self.state.frontends(id, "here"));
 
         self.runtime
-            .block_on(self.plane.change(&changes))
+            .block_on(self.proxier.change(&changes))
             .expect("the kernel takes the change");
 
         self.applied.record(changes);
     }
 
-    /// Lets the plane do its maintenance. Several events may be waiting, so this is repeated.
+    /// Lets the proxier do its maintenance. Several events may be waiting, so this is repeated.
     pub fn maintain(&mut self) {
         for _ in 0..3 {
             self.maintain_once(Duration::from_secs(1));
@@ -187,11 +187,11 @@ impl<'a, P: TestedProxier> ProxierFixture<'a, P> {
 
     fn maintain_once(&mut self, timeout: Duration) {
         self.runtime.block_on(async {
-            if tokio::time::timeout(timeout, self.plane.wait_for_work())
+            if tokio::time::timeout(timeout, self.proxier.wait_for_work())
                 .await
                 .is_ok()
             {
-                self.plane
+                self.proxier
                     .maintain()
                     .await
                     .expect("the kernel accepts the commands");
@@ -206,25 +206,25 @@ impl<'a, P: TestedProxier> ProxierFixture<'a, P> {
         let changes = self.applied.changes(&all, |id| self.state.frontends(id, "here"));
 
         self.runtime
-            .block_on(self.plane.reset(&[], &changes))
+            .block_on(self.proxier.reset(&[], &changes))
             .expect("the kernel is made ready");
 
         self.applied.record(changes);
     }
 
-    /// Runs the probe of the plane.
+    /// Runs the probe of the proxier.
     pub fn probe(&mut self) -> io::Result<()> {
-        self.runtime.block_on(self.plane.probe())
+        self.runtime.block_on(self.proxier.probe())
     }
 
-    /// Returns the plane.
-    pub fn into_plane(self) -> P {
-        self.plane
+    /// Returns the proxier.
+    pub fn into_proxier(self) -> P {
+        self.proxier
     }
 
-    /// The plane.
-    pub fn plane(&self) -> &P {
-        &self.plane
+    /// The proxier.
+    pub fn proxier(&self) -> &P {
+        &self.proxier
     }
 
     /// Waits until the kernel has no drained backends any more.
@@ -234,11 +234,11 @@ impl<'a, P: TestedProxier> ProxierFixture<'a, P> {
     pub fn wait_until_drained(&mut self) -> Result<(), String> {
         let end = Instant::now() + DRAIN_MAX;
 
-        while self.plane.draining() > 0 {
+        while self.proxier.draining() > 0 {
             if Instant::now() > end {
                 return Err(format!(
                     "{} backends are still being drained",
-                    self.plane.draining()
+                    self.proxier.draining()
                 ));
             }
 

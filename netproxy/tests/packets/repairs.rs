@@ -1,4 +1,4 @@
-//! Another program removes what the IPVS plane has put into the kernel, or an earlier version has left too much there.
+//! Another program removes what the IPVS proxier has put into the kernel, or an earlier version has left too much there.
 
 use netproxy::compile::ipvs::{IpvsCommand, SetElement, VirtualServerKey};
 use netproxy::kernel::Ipvs;
@@ -16,13 +16,13 @@ fn ipvs_objects_that_are_removed_come_back() {
 
     net.inside("node", || {
         let mut proxied = match proxiers::ipvs() {
-            Ok((runtime, mut plane)) => {
+            Ok((runtime, mut proxier)) => {
                 assert!(
-                    !plane.repair().expect("the kernel answers"),
+                    !proxier.repair().expect("the kernel answers"),
                     "nothing is missing at first"
                 );
 
-                ProxierFixture::new(&net, (runtime, plane))
+                ProxierFixture::new(&net, (runtime, proxier))
             }
             Err(error) => return net::skip(&format!("the kernel does not support IPVS: {error}")),
         };
@@ -95,7 +95,7 @@ fn ipvs_objects_that_lock_a_host_out_go_without_the_api() {
 
     net.inside("node", || {
         let mut proxied = match proxiers::ipvs() {
-            Ok(plane) => ProxierFixture::new(&net, plane),
+            Ok(proxier) => ProxierFixture::new(&net, proxier),
             Err(error) => return net::skip(&format!("the kernel does not support IPVS: {error}")),
         };
 

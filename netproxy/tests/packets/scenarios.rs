@@ -370,7 +370,7 @@ fn affinity_ends<P: TestedProxier>(
     let first = net.inside("client", || once(Flow::Tcp, to))?;
 
     for _ in 0..CHOICES_MAX {
-        std::thread::sleep(proxied.plane().affinity_after_close() + AFFINITY * 2);
+        std::thread::sleep(proxied.proxier().affinity_after_close() + AFFINITY * 2);
 
         if net.inside("client", || once(Flow::Tcp, to))? != first {
             return Ok(());

@@ -104,7 +104,7 @@ pub async fn serve(
             settings,
             chain: (!is_tls).then(PresentedChain::default),
             state: Arc::default(),
-            hold: proxy.room.enter(network(from.ip()), None),
+            hold: proxy.capacity.enter(network(from.ip()), None),
         };
 
         let eviction = session.hold.eviction().clone();
@@ -221,7 +221,7 @@ async fn handshake(
 
     let stream = match table.owner_of_slow_key(address, name) {
         Some(namespace) => {
-            WorkBudget::new(&session.proxy.turns, &session.hold)
+            WorkBudget::new(&session.proxy.semaphore, &session.hold)
                 .handshake(&namespace, accepting)
                 .await?
         }

@@ -24,7 +24,7 @@ const WAITING_MAX: Duration = Duration::from_secs(30);
 
 /// What a request may still spend.
 pub struct WorkBudget<'a> {
-    turns: &'a FairSemaphore,
+    semaphore: &'a FairSemaphore,
     hold: &'a CapacityHold,
     inline: AtomicU64,
     pooled: AtomicU64,
@@ -33,7 +33,7 @@ pub struct WorkBudget<'a> {
 struct Wakeup(Notify);
 
 /// The threads for costly work take a quarter of the cores.
-pub fn turns() -> FairSemaphore {
+pub fn semaphore() -> FairSemaphore {
     let threads = std::thread::available_parallelism()
         .map_or(1, usize::from)
         .div_ceil(4)
@@ -43,9 +43,9 @@ pub fn turns() -> FairSemaphore {
 }
 
 impl<'a> WorkBudget<'a> {
-    pub fn new(turns: &'a FairSemaphore, hold: &'a CapacityHold) -> Self {
+    pub fn new(semaphore: &'a FairSemaphore, hold: &'a CapacityHold) -> Self {
         Self {
-            turns,
+            semaphore,
             hold,
             inline: INLINE_MAX.0.into(),
             pooled: POOLED_MAX.0.into(),
@@ -68,7 +68,7 @@ impl<'a> WorkBudget<'a> {
         work: impl FnOnce(&mut MatchBudget<'_>) -> Result<T, SearchStopped> + Send + 'static,
     ) -> Result<T, ProxyRefusal> {
         self.hold.assign(namespace);
-        let waiting = tokio::time::timeout(WAITING_MAX, self.turns.take(namespace, self.hold.client()));
+        let waiting = tokio::time::timeout(WAITING_MAX, self.semaphore.take(namespace, self.hold.client()));
         let turn = waiting.await.map_err(|_| BUSY)?;
         let left = self.pooled.load(Relaxed);
         let gone = CancellationToken::new();
@@ -141,10 +141,10 @@ mod tests {
 
     #[tokio::test]
     async fn work_has_one_budget_for_a_request_and_ends_with_it() {
-        let turns = FairSemaphore::new(1, 1);
+        let semaphore = FairSemaphore::new(1, 1);
         let namespace = Arc::from("a");
         let hold = netproxy::shares::CapacityPool::new(0, 0).enter([127, 0, 0, 1].into(), None);
-        let effort = || WorkBudget::new(&turns, &hold);
+        let effort = || WorkBudget::new(&semaphore, &hold);
         let first = effort();
 
         for expected in [Ok(()), Err(COSTLY)] {

@@ -57,7 +57,7 @@ pub struct BackendTransport<'a> {
     /// The namespace of the rule, and what the buffers of the connection count against.
     pub namespace: &'a Arc<str>,
     pub hold: &'a CapacityHold,
-    pub turns: &'a FairSemaphore,
+    pub semaphore: &'a FairSemaphore,
 }
 
 pub struct BackendResponse {
@@ -85,7 +85,7 @@ impl BackendConnection {
 
             let stream: Box<dyn BackendStream> = match transport.tls {
                 Some(tls) if tls.is_costly => {
-                    let effort = WorkBudget::new(transport.turns, transport.hold);
+                    let effort = WorkBudget::new(transport.semaphore, transport.hold);
                     let connecting = tls.connect(stream, transport.is_http2)?;
                     Box::new(effort.handshake(transport.namespace, connecting).await?)
                 }

@@ -58,9 +58,9 @@ pub struct IngressProxy {
     pub connections: ConnectionTracker,
     pub drain: ConnectionDrain,
     /// The memory of connections and requests, and the slots of requests.
-    pub room: CapacityPool,
+    pub capacity: CapacityPool,
     /// The threads for costly work.
-    pub turns: FairSemaphore,
+    pub semaphore: FairSemaphore,
     mirrors: CapacityPool,
     logs_requests: bool,
 }
@@ -116,8 +116,8 @@ impl IngressProxy {
             counts: IngressMetrics::default(),
             connections: ConnectionTracker::public("ingress", clients_max),
             drain: ConnectionDrain::default(),
-            room: CapacityPool::new(memory::room_bytes(), clients_max - clients_max / 16),
-            turns: effort::turns(),
+            capacity: CapacityPool::new(memory::room_bytes(), clients_max - clients_max / 16),
+            semaphore: effort::semaphore(),
             mirrors: CapacityPool::new(MIRRORED_MAX.0, share_of_files(MIRRORED_MAX.1, 16)),
             logs_requests,
         }
@@ -148,7 +148,10 @@ impl ClientSession {
             .of_request(&head.headers, &self.settings.trusted_proxies)
             .into_owned();
 
-        let hold = self.proxy.room.enter(network(client.address), Some(&self.hold));
+        let hold = self
+            .proxy
+            .capacity
+            .enter(network(client.address), Some(&self.hold));
         let charge = hold.charge(head_bytes(&head));
 
         // The requests of all connections can arrive before the first task runs, so an evicted one frees its head at once.
@@ -255,7 +258,7 @@ impl ClientSession {
         routed: &'a mut Option<SelectedRule>,
     ) -> Result<(Response<ProxyBody>, &'a str), ProxyRefusal> {
         let host = &host?;
-        let effort = &WorkBudget::new(&self.proxy.turns, hold);
+        let effort = &WorkBudget::new(&self.proxy.semaphore, hold);
 
         if let Some(text) = self
             .proxy

@@ -21,7 +21,7 @@ type HostLookups = HashMap<(Arc<str>, String), (Instant, Shared<BoxFuture<'stati
 
 pub struct ExternalResolver {
     lookups: Mutex<HostLookups>,
-    turns: FairSemaphore,
+    semaphore: FairSemaphore,
     is_allowed: fn(IpAddr) -> bool,
 }
 
@@ -42,7 +42,7 @@ impl ExternalResolver {
     pub fn new(is_allowed: fn(IpAddr) -> bool) -> Self {
         Self {
             lookups: Mutex::default(),
-            turns: FairSemaphore::new(LOOKUPS_MAX.0, LOOKUPS_MAX.1),
+            semaphore: FairSemaphore::new(LOOKUPS_MAX.0, LOOKUPS_MAX.1),
             is_allowed,
         }
     }
@@ -59,7 +59,7 @@ impl ExternalResolver {
         let key = (namespace.clone(), host.clone());
 
         let start = || {
-            let task = tokio::spawn(look_up(self.turns.clone(), key.clone(), self.is_allowed));
+            let task = tokio::spawn(look_up(self.semaphore.clone(), key.clone(), self.is_allowed));
 
             (
                 Instant::now(),
@@ -82,11 +82,11 @@ impl ExternalResolver {
 }
 
 async fn look_up(
-    turns: FairSemaphore,
+    semaphore: FairSemaphore,
     (namespace, host): (Arc<str>, String),
     is_allowed: fn(IpAddr) -> bool,
 ) -> Arc<[IpAddr]> {
-    let _turn = turns.take(&namespace, Ipv6Addr::UNSPECIFIED.into()).await;
+    let _turn = semaphore.take(&namespace, Ipv6Addr::UNSPECIFIED.into()).await;
 
     let resolving = tokio::task::spawn_blocking(move || {
         let found = (host.as_str(), 0).to_socket_addrs();

@@ -94,7 +94,7 @@ impl<'a> RoutedRequest<'a, '_> {
             connect_max: duration(policy.connect_seconds).unwrap_or(CONNECT_MAX),
             namespace: &self.rule.policy.tenant.name,
             hold: self.hold,
-            turns: &session.proxy.turns,
+            semaphore: &session.proxy.semaphore,
         };
 
         let progress = upload.as_deref().map(RequestUpload::progress);
@@ -339,7 +339,7 @@ pub async fn send(
         connect_max: CONNECT_MAX,
         namespace,
         hold,
-        turns: &proxy.turns,
+        semaphore: &proxy.semaphore,
     };
 
     let sent = worker

@@ -39,7 +39,10 @@ async fn passwords_are_checked_with_each_kind_of_hash() {
         cluster
             .check(&[
                 ("/", r#"401|Www-Authenticate: Basic realm="The \"shop\"""#),
-                (&login("ada:a rather long password"), "200|!authorization=|!Www-"),
+                (
+                    &login("ada:a rather long password"),
+                    "200|lacks authorization=|lacks Www-",
+                ),
                 (&login("ada:a rather long passworD"), "401"),
                 (&login("ada:"), "401"),
                 (&login("bob:a rather long password"), "401"),
@@ -93,7 +96,7 @@ async fn a_protection_that_cannot_be_applied_closes_the_rules() {
             "auth-type=basic; auth-secret=b/users",
             "must be in the namespace a",
         ),
-        ("auth-type=basic; auth-secret=costly", "entry 1|!abcdef"),
+        ("auth-type=basic; auth-secret=costly", "entry 1|lacks abcdef"),
         ("auth-type=basic; auth-secret=tls", "has no users"),
         ("auth-tls-secret=b/users", "must be in the namespace a"),
         ("auth-tls-verify-client=on", "needs auth-tls-secret"),
@@ -401,15 +404,15 @@ async fn a_service_decides_about_each_request() {
         .check(&[
             (
                 &format!("POST /a?b|Verdict: 200|{forged}|Content-Length: 2||hi"),
-                "200|from a/web|x-user=ada|body=hi|Set-Cookie: session=new|!forged|!Www-",
+                "200|from a/web|x-user=ada|body=hi|Set-Cookie: session=new|lacks forged|lacks Www-",
             ),
-            ("/", "401|Www-Authenticate: Bearer|!from |!Set-Cookie"),
-            ("/|Verdict: 403", "403|!from "),
+            ("/", "401|Www-Authenticate: Bearer|lacks from |lacks Set-Cookie"),
+            ("/|Verdict: 403", "403|lacks from "),
             ("/|Verdict: 302", "500"),
         ])
         .await;
 
-    let asked = "GET /auth?for=%2Fa%3Fb |x-original-url=http://x.example/a?b\n|x-original-method=POST|\nhost=web.b.svc|body=\n|!=other";
+    let asked = "GET /auth?for=%2Fa%3Fb |x-original-url=http://x.example/a?b\n|x-original-method=POST|\nhost=web.b.svc|body=\n|lacks =other";
     expect(&cluster.received.lock().unwrap()[0], asked, "");
     let options = "auth-signin=https://$host/start; auth-signin-redirect-param=to; auth-method=POST; auth-always-set-cookie=true; auth-request-redirect=/back";
     assert_eq!(cluster.ingress("a/i", ROOT, &format!("{url}; {options}")), "");
@@ -490,7 +493,7 @@ async fn clients_need_a_certificate_of_the_authority() {
         (
             "",
             Some(own.issue("ada")),
-            "200|verify=SUCCESS|subject-dn=CN=ada\n|issuer-dn=CN=own\n|!ssl-client-cert",
+            "200|verify=SUCCESS|subject-dn=CN=ada\n|issuer-dn=CN=own\n|lacks ssl-client-cert",
         ),
         ("", Some(own.issue("eve")), "400"),
         ("", Some(other.issue("ada")), "400"),
@@ -520,7 +523,7 @@ async fn clients_need_a_certificate_of_the_authority() {
             Some(other.issue("ada")),
             "200|verify=FAILED",
         ),
-        ("verify-client=off", None, "200|!ssl-client"),
+        ("verify-client=off", None, "200|lacks ssl-client"),
     ] {
         assert_eq!(
             cluster.ingress(
@@ -535,7 +538,7 @@ async fn clients_need_a_certificate_of_the_authority() {
             .get_secure("x.example", pair, "/|Ssl-Client-Subject-Dn: forged")
             .await;
 
-        expect(&response, &format!("{wanted}|!forged"), options);
+        expect(&response, &format!("{wanted}|lacks forged"), options);
     }
 }
 

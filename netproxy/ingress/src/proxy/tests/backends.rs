@@ -71,7 +71,7 @@ async fn is_used_again(
     )
     .await;
 
-    expect(&next.await.unwrap(), "200|!Stray", request);
+    expect(&next.await.unwrap(), "200|lacks Stray", request);
     is_used
 }
 

@@ -375,11 +375,11 @@ pub async fn read_head(stream: &mut impl ByteStream) -> String {
     head
 }
 
-/// `wanted` has parts between `|`: a status, texts that must occur, and after `!` texts that must not.
+/// `wanted` has parts between `|`: a status, texts that must occur, and after `lacks ` texts that must not.
 #[track_caller]
 pub fn expect(text: &str, wanted: &str, about: &str) {
     for part in wanted.split('|') {
-        let holds = match (part.strip_prefix('!'), part.parse::<u16>()) {
+        let holds = match (part.strip_prefix("lacks "), part.parse::<u16>()) {
             (Some(absent), _) => !text.contains(absent),
             (_, Ok(_)) => text.get(9..12) == Some(part),
             _ => text.contains(part),

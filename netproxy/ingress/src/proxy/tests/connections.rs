@@ -47,13 +47,13 @@ async fn only_a_trusted_proxy_can_describe_the_client() {
         (
             1,
             claims,
-            "for=127.0.0.1\n|proto=http\n|port=80\n|!claimed|!forged",
+            "for=127.0.0.1\n|proto=http\n|port=80\n|lacks claimed|lacks forged",
         ),
         (1, "x.example:8080/", "port=8080\n"),
         (
             2,
             claims,
-            "for=192.0.2.1\n|x-real-ip=192.0.2.1\n|proto=https|port=1\n|prefix=/claimed|host=claimed|!forged",
+            "for=192.0.2.1\n|x-real-ip=192.0.2.1\n|proto=https|port=1\n|prefix=/claimed|host=claimed|lacks forged",
         ),
         (1, &format!("y.example{claims}"), "308"),
         (2, &format!("y.example{claims}"), "200"),
@@ -103,8 +103,8 @@ async fn the_proxy_protocol_is_required_of_the_balancers_and_refused_of_others()
             "for=fd00::\n",
         ),
         (2, binary(&[0x20, 0, 0, 0]), "for=127.0.0.2\n"),
-        (2, binary(&[0x21, 0x11, 0, 1, 0]), "!HTTP"),
-        (2, Vec::new(), "!HTTP"),
+        (2, binary(&[0x21, 0x11, 0, 1, 0]), "lacks HTTP"),
+        (2, Vec::new(), "lacks HTTP"),
         (1, line.clone(), "400"),
         (1, Vec::new(), "for=127.0.0.1\n"),
     ] {
@@ -167,7 +167,7 @@ async fn any_protocol_but_http_can_follow_an_upgrade() {
 
     let (mut backend, head) = next_request(&listener).await;
     write(&mut backend, "HTTP/1.1 101 Go|Upgrade: h2c||").await;
-    expect(&(refused.await.unwrap() + &head), "502|!Upgrade", "");
+    expect(&(refused.await.unwrap() + &head), "502|lacks Upgrade", "");
 }
 
 #[tokio::test]

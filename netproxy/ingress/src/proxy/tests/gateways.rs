@@ -50,7 +50,7 @@ async fn patterns_match_whole_paths_headers_parameters_and_methods() {
 
     expect(
         &route(&mut cluster, "HTTPRoute", "web", json!({"matches": matches})),
-        "!False",
+        "lacks False",
         "",
     );
 
@@ -97,7 +97,7 @@ async fn cors_repeats_what_a_wildcard_allows() {
 
     cluster.check(&[
         ("OPTIONS /|Origin: https://b.a.test|Access-Control-Request-Method: PUT|Access-Control-Request-Headers: a", "204|Origin: https://b.a.test\r|Methods: PUT\r|Headers: a\r|Credentials: true|Age: 5\r"),
-        ("/|Origin: https://a.example", "200|!Access-Control"),
+        ("/|Origin: https://a.example", "200|lacks Access-Control"),
     ]).await;
 }
 
@@ -165,7 +165,7 @@ async fn a_policy_verifies_the_backend_and_never_falls_back_to_plain_text() {
             "own",
             "sent.example",
             json!([{"uri": "spiffe://backend.example"}]),
-            "!False",
+            "lacks False",
             "sni=sent.example",
         ),
         (
@@ -174,7 +174,7 @@ async fn a_policy_verifies_the_backend_and_never_falls_back_to_plain_text() {
             "own",
             "backend.example",
             json!([{"uri": "spiffe://a"}, {"hostname": "a.example"}]),
-            "!False",
+            "lacks False",
             "502",
         ),
         (
@@ -183,7 +183,7 @@ async fn a_policy_verifies_the_backend_and_never_falls_back_to_plain_text() {
             "own",
             "wrong.example",
             json!([]),
-            "!False",
+            "lacks False",
             "502",
         ),
         (
@@ -192,7 +192,7 @@ async fn a_policy_verifies_the_backend_and_never_falls_back_to_plain_text() {
             "other",
             "backend.example",
             json!([]),
-            "!False",
+            "lacks False",
             "502",
         ),
         (
@@ -201,7 +201,7 @@ async fn a_policy_verifies_the_backend_and_never_falls_back_to_plain_text() {
             "own",
             "backend.example",
             json!([]),
-            "ancestorRef|!False",
+            "ancestorRef|lacks False",
             "sni=backend.example",
         ),
         (
@@ -238,14 +238,14 @@ async fn a_tls_route_shares_a_port_with_https() {
 
     expect(
         &route(&mut cluster, "TLSRoute", "secure", json!({})),
-        "Accepted|!False",
+        "Accepted|lacks False",
         "",
     );
 
     for (name, wanted) in [
-        ("y.example", "sni=y.example|!x-forwarded"),
+        ("y.example", "sni=y.example|lacks x-forwarded"),
         ("x.example", "from a/web"),
-        ("y.test", "no handshake|!alert"),
+        ("y.test", "no handshake|lacks alert"),
     ] {
         expect(&cluster.get_secure(name, None, "/").await, wanted, name);
     }

@@ -18,7 +18,7 @@ fn letters(count: u64) -> String {
 
 /// Occupies the threads for costly work.
 fn all_turns(cluster: &IngressFixture) -> Vec<netproxy::shares::FairPermit> {
-    let take = || futures::FutureExt::now_or_never(cluster.proxy.turns.take(&"c".into(), [0; 4].into()));
+    let take = || futures::FutureExt::now_or_never(cluster.proxy.semaphore.take(&"c".into(), [0; 4].into()));
     std::iter::from_fn(take).collect()
 }
 
@@ -58,13 +58,13 @@ async fn costly_patterns_wait_for_their_turn_while_other_hosts_are_served() {
     );
 
     cluster.ingress("b/i", "y.example/(.*)>web", "rewrite-target=/$1");
-    let turns = &cluster.proxy.turns;
+    let semaphore = &cluster.proxy.semaphore;
     let path = format!("/{}", letters(30_000));
     let taken = all_turns(&cluster);
     let waiting = tokio::spawn(exchange(cluster.connect(1, 0).await, path.clone().leak()));
     let mut leaving = cluster.connect(1, 0).await;
     send(&mut leaving, &message(&path)).await;
-    until(|| turns.count() == taken.len() + 2).await;
+    until(|| semaphore.count() == taken.len() + 2).await;
 
     cluster
         .check(&[("y.example/a", "from b/web"), ("/short", "from a/next")])
@@ -72,7 +72,7 @@ async fn costly_patterns_wait_for_their_turn_while_other_hosts_are_served() {
 
     leaving.set_zero_linger().unwrap();
     drop(leaving);
-    until(|| turns.count() == taken.len() + 1).await;
+    until(|| semaphore.count() == taken.len() + 1).await;
     drop(taken);
     expect(&waiting.await.unwrap(), "503|too much work", "");
 
@@ -104,10 +104,10 @@ async fn long_keys_and_passwords_wait_for_their_turn_while_other_hosts_are_serve
     slow["spec"]["tls"][0]["hosts"] = json!(["y.example"]);
     cluster.apply(&slow);
     cluster.ingress("a/i", "x.example/>web tls", "");
-    let turns = &cluster.proxy.turns;
+    let semaphore = &cluster.proxy.semaphore;
     let taken = all_turns(&cluster);
     let opening = tokio::spawn(secure(cluster.connect(1, 1).await, "y.example", None));
-    until(|| turns.count() == taken.len() + 1).await;
+    until(|| semaphore.count() == taken.len() + 1).await;
 
     expect(
         &cluster.get_secure("x.example", None, "/").await,
@@ -117,10 +117,10 @@ async fn long_keys_and_passwords_wait_for_their_turn_while_other_hosts_are_serve
 
     drop(taken);
     let stream = opening.await.unwrap().unwrap();
-    until(|| turns.count() == 0).await;
+    until(|| semaphore.count() == 0).await;
     let taken = all_turns(&cluster);
     let asking = tokio::spawn(exchange(stream, "y.example/|Authorization: Basic YTpi"));
-    until(|| turns.count() == taken.len() + 1).await;
+    until(|| semaphore.count() == taken.len() + 1).await;
     drop(taken);
     expect(&asking.await.unwrap(), "from b/web", "");
 }
@@ -161,7 +161,7 @@ async fn clients_that_do_not_read_and_heads_that_do_not_end_leave_memory_for_oth
     cluster.service("a/played", &[address]);
     cluster.ingress("a/i", "x.example/>played", "");
     cluster.ingress("b/i", "y.example/>web", "");
-    cluster.proxy.room.limit_bytes(ROOM);
+    cluster.proxy.capacity.limit_bytes(ROOM);
     let mut patient = cluster.connect(1, 0).await;
     send(&mut patient, "GET / HTTP/1.1|Host: y.example|Connection: close|").await;
     let mut clients = Vec::new();
@@ -204,13 +204,14 @@ async fn clients_that_do_not_read_and_heads_that_do_not_end_leave_memory_for_oth
     send(&mut patient, "|").await;
     expect(&rest(patient).await, "from b/web", "");
     drop((clients, heads));
-    until(|| cluster.proxy.room.used() == [0, 0]).await;
+    until(|| cluster.proxy.capacity.used() == [0, 0]).await;
 }
 
 #[tokio::test]
 async fn a_namespace_whose_backend_does_not_answer_leaves_slots_for_others() {
     let mut cluster =
-        IngressFixture::with(|proxy| proxy.room = netproxy::shares::CapacityPool::new(usize::MAX, 4)).await;
+        IngressFixture::with(|proxy| proxy.capacity = netproxy::shares::CapacityPool::new(usize::MAX, 4))
+            .await;
 
     cluster.ingress("a/i", "x.example/>web", "");
     cluster.ingress("b/i", "y.example/>web", "");
@@ -313,7 +314,7 @@ async fn a_refusal_leaves_the_connection_usable_or_says_that_it_closes() {
 
         expect(
             &read_head(&mut client).await,
-            &format!("{status}|{}Connection: close", if closes { "" } else { "!" }),
+            &format!("{status}|{}Connection: close", if closes { "" } else { "lacks " }),
             request,
         );
 

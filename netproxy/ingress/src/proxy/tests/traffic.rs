@@ -258,7 +258,11 @@ async fn tls_is_passed_through_for_allowed_clients_and_own_hosts() {
         .get_secure("x.example", Some(cluster.authority.issue("ada")), "/")
         .await;
 
-    expect(&response, "200|sni=x.example certified=true|!x-forwarded", "");
+    expect(
+        &response,
+        "200|sni=x.example certified=true|lacks x-forwarded",
+        "",
+    );
 
     assert!(
         secure(cluster.connect(2, 1).await, "x.example", None)
@@ -277,7 +281,7 @@ async fn tls_is_passed_through_for_allowed_clients_and_own_hosts() {
 
         expect(
             &cluster.get_secure("y.example", None, "y.example/").await,
-            "HTTP/1.1|!a/secure",
+            "HTTP/1.1|lacks a/secure",
             rules,
         );
     }
@@ -302,7 +306,7 @@ async fn only_listed_origins_are_granted() {
         cors-allow-headers=A,B; cors-expose-headers=C; cors-allow-credentials=false; cors-max-age=7";
 
     assert_eq!(cluster.ingress("a/i", ROOT, annotations), "");
-    let granted = "204|Origin: https://a.test\r|Methods: PUT\r|Allow-Headers: A, B\r|Expose-Headers: C\r|Age: 7\r|!Credentials";
+    let granted = "204|Origin: https://a.test\r|Methods: PUT\r|Allow-Headers: A, B\r|Expose-Headers: C\r|Age: 7\r|lacks Credentials";
 
     cluster
         .check(&[
@@ -323,8 +327,8 @@ async fn only_listed_origins_are_granted() {
     ] {
         cluster
             .check(&[
-                (&preflight(origin), "!Access-Control"),
-                (&format!("/|Origin: {origin}"), "200|!Access-Control"),
+                (&preflight(origin), "lacks Access-Control"),
+                (&format!("/|Origin: {origin}"), "200|lacks Access-Control"),
             ])
             .await;
     }
@@ -335,7 +339,9 @@ async fn only_listed_origins_are_granted() {
         "",
     );
 
-    cluster.check(&[("/|Origin: https://c.test", "!Origin: *")]).await;
+    cluster
+        .check(&[("/|Origin: https://c.test", "lacks Origin: *")])
+        .await;
 }
 
 #[tokio::test]
@@ -388,14 +394,14 @@ async fn a_cookie_keeps_a_client_at_its_endpoint() {
 
     for (name, request) in &cookies {
         cluster
-            .check(&[(request.as_str(), format!("from {name}|!Set-Cookie").as_str()); 5])
+            .check(&[(request.as_str(), format!("from {name}|lacks Set-Cookie").as_str()); 5])
             .await;
     }
 
     cluster.ingress("a/canary", "", "");
 
     cluster
-        .check(&[(&cookies["a/next"], "200|!from a/next|Set-Cookie")])
+        .check(&[(&cookies["a/next"], "200|lacks from a/next|Set-Cookie")])
         .await;
 
     let options = [
