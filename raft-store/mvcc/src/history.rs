@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use imbl::Vector;
 
-use crate::entry::Change;
+use crate::entry::{Change, ChangeKind};
 use crate::marks::InterestBloom;
 use crate::types::{Interest, Revision};
 
@@ -173,6 +173,45 @@ impl RecentHistory {
         at
     }
 
+    /// Asserts that the changes form whole transactions without gaps, and that the size and the filters agree with them.
+    pub(crate) fn check(&self) {
+        let mut revision = self.compacted;
+        let mut transaction_end = self.compacted;
+        let mut bytes = 0;
+
+        for (bloom, change) in &self.changes {
+            if revision < transaction_end {
+                assert_eq!(
+                    change.visible, transaction_end,
+                    "a transaction becomes visible as a whole"
+                );
+            }
+
+            revision = revision.next();
+            transaction_end = change.visible;
+            bytes += change.cost();
+
+            assert_eq!(change.revision, revision, "history has no gaps");
+
+            assert_eq!(
+                change.previous.is_none(),
+                change.kind == ChangeKind::Created,
+                "only a creation replaces no version"
+            );
+
+            assert!(
+                bloom.include(InterestBloom::of_change(change)),
+                "the filter of a change hides it from no watcher"
+            );
+        }
+
+        assert_eq!(transaction_end, revision, "history ends with a whole transaction");
+        assert_eq!(
+            self.bytes, bytes,
+            "the size of the history is that of its changes"
+        );
+    }
+
     pub(crate) fn push(&mut self, change: Arc<Change>) {
         assert_eq!(change.revision, self.newest().next(), "history has no gaps");
 
@@ -202,5 +241,21 @@ impl RecentHistory {
             !self.changes.is_empty() || self.bytes == 0,
             "an empty history has no size"
         );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    #[should_panic(expected = "the size of the history is that of its changes")]
+    fn the_check_finds_a_wrong_size() {
+        let history = RecentHistory {
+            bytes: 1,
+            ..RecentHistory::default()
+        };
+
+        history.check();
     }
 }

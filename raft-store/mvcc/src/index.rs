@@ -90,6 +90,27 @@ impl ViewIndex {
             .all(|hash| self.0.get(|own| own.order(hash, &object.key)).is_some())
     }
 
+    /// Asserts that this is the index of exactly these objects, which are in key order.
+    pub(crate) fn check<'a>(&self, objects: impl Iterator<Item = &'a StoredObject>) {
+        let rebuilt = Self::of(objects);
+        assert_eq!(
+            self.0.len(),
+            rebuilt.0.len(),
+            "the index has one posting for each indexed value"
+        );
+
+        for (found, expected) in self.0.iter().zip(rebuilt.0.iter()) {
+            assert_eq!(
+                found.hash, expected.hash,
+                "the index has the values of the objects"
+            );
+            assert_eq!(
+                found.key, expected.key,
+                "a posting names the object that has its value"
+            );
+        }
+    }
+
     /// Follows a change from one version of an object to another.
     pub(crate) fn replace(&mut self, before: Option<&StoredObject>, after: Option<&StoredObject>) {
         let Some(object) = after.or(before) else { return };

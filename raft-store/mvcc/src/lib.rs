@@ -14,6 +14,20 @@
 //! compact 2, view_at 1       ->  compacted: oldest is 2
 //! ```
 //!
+//! Start with [`StoreState::apply`], through which every command goes, and with [`View`], which answers all reads.
+//! [`StoreState::check`] asserts the invariants.
+//!
+//! | Module | Responsibility |
+//! |---|---|
+//! | `types`, `entry` | commands, stored versions and changes |
+//! | `state`, `precondition` | apply a command, or refuse it |
+//! | `view`, `table`, `index`, `tree` | the objects at one revision, by key, attribute and owner |
+//! | `history`, `marks` | the recent changes, and the filter that finds those of a watch |
+//! | `object_bytes`, `bases`, `edits` | keep similar objects as edits of a common base |
+//! | `hash` | the hash by which members compare their states |
+//! | [`feature`] | the feature levels, which let versions differ during an upgrade |
+//! | [`wire`], [`encode`], [`decode`], [`records`] | the formats of commands and of the records of a snapshot |
+//!
 //! Upstream: `go.etcd.io/etcd/server/v3/storage/mvcc`.
 
 mod bases;

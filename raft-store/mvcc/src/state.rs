@@ -1,5 +1,6 @@
 //! The state machine: it applies one committed command and returns its outcome.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use crate::bases::Bases;
@@ -8,7 +9,7 @@ use crate::feature::{self, Feature};
 use crate::hash::{HashForm, StateHash};
 use crate::history::{Compacted, RecentHistory};
 use crate::precondition;
-use crate::types::{CommandBody, Revision, Term, Transaction, WriteOperation};
+use crate::types::{CommandBody, Key, Revision, StoredObject, Term, Transaction, WriteOperation};
 use crate::view::View;
 
 /// Identifies a proposal, so that the member that proposed it finds the outcome when it applies the command.
@@ -149,14 +150,14 @@ impl StoreState {
         self.view.rewound(&self.history, revision)
     }
 
-    /// Applies one committed command. Total and deterministic: a refused command is reported as an [`CommandOutcome`], never
+    /// Applies one committed command. Total and deterministic: a refused command is reported as a [`CommandOutcome`], never
     /// as an `Err` or a panic.
     pub fn apply(&mut self, command: &Command, term: Term) -> ApplyResult {
-        let before = self.revision();
-        let oldest = self.history.oldest();
-        let level = self.feature_level;
+        let revision_before = self.revision();
+        let oldest_before = self.history.oldest();
+        let level_before = self.feature_level;
 
-        let applied = if command.feature_level > self.feature_level {
+        let result = if command.feature_level > self.feature_level {
             refused(REFUSED_BY_LEVEL, None)
         } else {
             match &command.body {
@@ -168,7 +169,7 @@ impl StoreState {
 
         assert_eq!(
             self.revision().0,
-            before.0 + applied.changes.len() as u64,
+            revision_before.0 + result.changes.len() as u64,
             "every change has one revision, without gaps"
         );
 
@@ -178,10 +179,13 @@ impl StoreState {
             "history ends at the newest revision"
         );
 
-        assert!(self.feature_level >= level, "the feature level never goes down");
+        assert!(
+            self.feature_level >= level_before,
+            "the feature level never goes down"
+        );
 
         debug_assert!(
-            self.history.oldest() >= oldest,
+            self.history.oldest() >= oldest_before,
             "the compaction point never goes back"
         );
 
@@ -191,27 +195,72 @@ impl StoreState {
         );
 
         self.view.check_totals();
-        applied
+
+        result
+    }
+
+    /// Asserts all invariants of the state. It reads every object and change, so only model tests and the simulator call it;
+    /// [`StoreState::apply`] checks what a command has touched.
+    ///
+    /// # Panics
+    /// An invariant does not hold, which is a bug in this crate.
+    pub fn check(&self) {
+        self.view.check();
+        self.history.check();
+        assert_eq!(
+            self.history.newest(),
+            self.revision(),
+            "history ends at the newest revision"
+        );
+
+        let mut seen_keys = BTreeSet::new();
+
+        for change in self.history.iter().rev() {
+            if !seen_keys.insert(change.key()) {
+                continue;
+            }
+
+            let stored = self.view.entry(change.key()).map(|entry| entry.revision);
+
+            let expected = match change.kind {
+                ChangeKind::Created | ChangeKind::Updated => Some(change.revision),
+                ChangeKind::Deleted => None,
+            };
+
+            assert_eq!(stored, expected, "an object is as its newest change has left it");
+        }
     }
 
     fn transact(&mut self, transaction: &Transaction, term: Term) -> ApplyResult {
-        if let Err(refusal) = precondition::check(&self.view, &self.history, transaction, term) {
-            return refused(refusal.precondition, refusal.current);
+        if let Err(failed) = precondition::check(&self.view, &self.history, transaction, term) {
+            return refused(failed.precondition, failed.current);
         }
 
+        // Each operation has its own revision, but readers see them all at the last one.
         let first = self.revision().next();
         let last = Revision(self.revision().0 + transaction.operations.len() as u64);
+
         let mut revision = self.revision();
         let mut changes = Vec::with_capacity(transaction.operations.len());
 
         for operation in &transaction.operations {
             revision = revision.next();
-            let origin = transaction.origin.clone();
 
-            let change = Arc::new(Change {
-                origin,
-                ..self.change(operation, revision, last)
-            });
+            let mut change = match operation {
+                WriteOperation::Put(object) => self.change_of_put(object, revision, last),
+                WriteOperation::Delete(_) => self.change_of_delete(operation.key(), revision, last),
+            };
+
+            debug_assert!(
+                change
+                    .previous
+                    .as_ref()
+                    .is_none_or(|previous| previous.revision < revision),
+                "the revision of an object only grows"
+            );
+
+            change.origin = transaction.origin.clone();
+            let change = Arc::new(change);
 
             self.view.redo(&change);
             self.history.push(change.clone());
@@ -219,6 +268,7 @@ impl StoreState {
         }
 
         self.view.advance(last);
+
         let entries = changes.iter().map(|change| change.entry.clone()).collect();
 
         ApplyResult {
@@ -227,68 +277,52 @@ impl StoreState {
         }
     }
 
-    fn change(&mut self, operation: &WriteOperation, revision: Revision, visible: Revision) -> Change {
-        let nearest = self.view.search(operation.key());
-        let previous = nearest.and_then(Result::ok).cloned();
+    fn change_of_put(&mut self, object: &StoredObject, revision: Revision, visible: Revision) -> Change {
+        // The new version shares its strings with the one that it replaces, or else with a neighbor in key order.
+        let (previous, similar) = match self.view.search(&object.key) {
+            Some(Ok(stored)) => (Some(stored.clone()), &stored.object),
+            Some(Err(neighbor)) => (None, &neighbor.object),
+            None => (None, object),
+        };
 
-        debug_assert!(
-            previous
-                .as_ref()
-                .is_none_or(|previous| previous.revision < revision),
-            "the revision of an object only grows"
-        );
+        let text = object.bytes.read();
+        let previous_object = previous.as_ref().map(|previous| &previous.object);
 
-        match operation {
-            WriteOperation::Put(object) => {
-                let text = object.bytes.read();
-                let earlier = previous.as_ref().map(|previous| &previous.object);
+        let bytes = match &mut self.bases {
+            Some(bases) => bases.share(object, &text, previous_object),
+            None => object.bytes.clone(),
+        };
 
-                let shared = self
-                    .bases
-                    .as_mut()
-                    .map(|bases| bases.share(object, &text, earlier));
+        let (kind, created) = match &previous {
+            Some(previous) => (ChangeKind::Updated, previous.created),
+            None => (ChangeKind::Created, revision),
+        };
 
-                let bytes = shared.unwrap_or_else(|| object.bytes.clone());
-                let similar = nearest.map_or(object, |(Ok(entry) | Err(entry))| &entry.object);
+        let entry = Entry::with_text(object.sharing(similar, bytes), &text, revision, created);
 
-                let kind = if previous.is_some() {
-                    ChangeKind::Updated
-                } else {
-                    ChangeKind::Created
-                };
+        Change {
+            revision,
+            visible,
+            kind,
+            entry: Arc::new(entry),
+            previous,
+            origin: None,
+        }
+    }
 
-                let created = previous.as_ref().map_or(revision, |previous| previous.created);
+    fn change_of_delete(&self, key: &Key, revision: Revision, visible: Revision) -> Change {
+        let entry = self
+            .view
+            .get(key)
+            .expect("the preconditions found the object to delete");
 
-                let entry = Arc::new(Entry::with_text(
-                    object.sharing(similar, bytes),
-                    &text,
-                    revision,
-                    created,
-                ));
-
-                Change {
-                    revision,
-                    visible,
-                    kind,
-                    entry,
-                    previous,
-                    origin: None,
-                }
-            }
-            WriteOperation::Delete(_) => {
-                let entry = previous.expect("the preconditions found the object to delete");
-                let kind = ChangeKind::Deleted;
-                let previous = Some(entry.clone());
-
-                Change {
-                    revision,
-                    visible,
-                    kind,
-                    previous,
-                    entry,
-                    origin: None,
-                }
-            }
+        Change {
+            revision,
+            visible,
+            kind: ChangeKind::Deleted,
+            previous: Some(entry.clone()),
+            entry,
+            origin: None,
         }
     }
 
@@ -325,5 +359,18 @@ fn refused(precondition: usize, current: Option<Arc<Entry>>) -> ApplyResult {
             current,
         },
         changes: Vec::new(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    #[should_panic(expected = "history ends at the newest revision")]
+    fn the_check_finds_a_view_that_is_ahead_of_the_history() {
+        let mut state = StoreState::default();
+        state.view.advance(Revision(1));
+        state.check();
     }
 }

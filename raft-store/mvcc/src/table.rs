@@ -143,6 +143,51 @@ impl ResourceTable {
         self.len -= 1;
     }
 
+    /// Asserts the order of the objects, and that the totals agree with them.
+    pub(crate) fn check(&self) {
+        assert!(
+            self.namespaces
+                .iter()
+                .is_sorted_by(|one, next| one.name < next.name),
+            "the namespaces are ascending and distinct"
+        );
+
+        let mut len = 0;
+        let mut bytes = 0;
+
+        for namespace in self.namespaces.iter() {
+            let entries = &namespace.entries;
+            assert!(!entries.is_empty(), "a namespace without objects is absent");
+            assert_eq!(
+                entries.len(),
+                entries.iter().count(),
+                "a tree counts its elements"
+            );
+
+            assert!(
+                entries
+                    .iter()
+                    .is_sorted_by(|one, next| one.object.key.name < next.object.key.name),
+                "the names are ascending and distinct"
+            );
+
+            for entry in entries.iter() {
+                let key = &entry.object.key;
+                assert_eq!(
+                    key.resource, self.resource,
+                    "an object is in the table of its resource"
+                );
+                assert_eq!(key.namespace, namespace.name, "an object is in its namespace");
+
+                len += 1;
+                bytes += entry.cost();
+            }
+        }
+
+        assert_eq!(self.len, len, "a table counts its objects");
+        assert_eq!(self.bytes, bytes, "the size of a table is that of its objects");
+    }
+
     fn entries_mut(&mut self, key: &Key) -> &mut BTree<Arc<Entry>> {
         &mut self
             .namespaces

@@ -147,7 +147,7 @@ impl View {
         self.tables.iter().map(|table| &table.resource)
     }
 
-    /// The memory that all objects are counted with, see [`crate::Object::cost`].
+    /// The memory that all objects are counted with, see [`crate::StoredObject::cost`].
     pub fn bytes(&self) -> usize {
         self.bytes
     }
@@ -321,6 +321,14 @@ impl View {
         );
 
         self.count_totals(before, after);
+
+        match after {
+            Some(entry) => debug_assert!(
+                self.is_stored_and_indexed(entry),
+                "a new version is in its table and in the index"
+            ),
+            None => debug_assert!(self.entry(key).is_none(), "a deleted object is not in its table"),
+        }
     }
 
     fn count_totals(&mut self, before: Option<&Arc<Entry>>, after: Option<&Arc<Entry>>) {
@@ -334,29 +342,25 @@ impl View {
         if let Some(entry) = after {
             self.xxh3.add(entry.digest(HashForm::Xxh3));
 
-            self.sha256
-                .iter_mut()
-                .for_each(|hash| hash.add(entry.digest(HashForm::Sha256)));
+            if let Some(sha256) = &mut self.sha256 {
+                sha256.add(entry.digest(HashForm::Sha256));
+            }
 
-            entry
-                .object
-                .sealing
-                .iter()
-                .for_each(|id| self.sealings.change(id, 1, 0));
+            if let Some(key_id) = &entry.object.sealing {
+                self.sealings.change(key_id, 1, 0);
+            }
         }
 
         if let Some(entry) = before {
             self.xxh3.remove(entry.digest(HashForm::Xxh3));
 
-            self.sha256
-                .iter_mut()
-                .for_each(|hash| hash.remove(entry.digest(HashForm::Sha256)));
+            if let Some(sha256) = &mut self.sha256 {
+                sha256.remove(entry.digest(HashForm::Sha256));
+            }
 
-            entry
-                .object
-                .sealing
-                .iter()
-                .for_each(|id| self.sealings.change(id, 0, 1));
+            if let Some(key_id) = &entry.object.sealing {
+                self.sealings.change(key_id, 0, 1);
+            }
         }
     }
 
@@ -371,7 +375,62 @@ impl View {
             .is_some_and(|stored| stored.revision == version.revision && self.index.contains(&stored.object))
     }
 
-    /// Checks that the counts, the index and the hash keep nothing of objects that are gone.
+    /// Asserts that the tables, the index, the totals and the hashes agree with the objects. Reads every object.
+    pub(crate) fn check(&self) {
+        assert!(
+            self.resources().is_sorted_by(|one, next| one < next),
+            "the resources are ascending and distinct"
+        );
+
+        for table in self.tables.iter() {
+            table.check();
+            assert_ne!(table.len, 0, "a resource without objects is absent");
+        }
+
+        self.index.check(self.entries().map(|entry| &entry.object));
+
+        let mut recounted = Self {
+            sha256: self.sha256.map(|_| StateHash::default()),
+            ..Self::default()
+        };
+
+        for entry in self.entries() {
+            assert!(
+                entry.revision <= self.revision,
+                "no object is newer than its view"
+            );
+            recounted.count_totals(None, Some(entry));
+        }
+
+        assert_eq!(
+            self.bytes, recounted.bytes,
+            "the size of a view is that of its objects"
+        );
+        assert_eq!(
+            self.xxh3, recounted.xxh3,
+            "the XXH3 hash covers exactly the objects"
+        );
+        assert_eq!(
+            self.sha256, recounted.sha256,
+            "the SHA-256 hash covers exactly the objects"
+        );
+
+        assert!(
+            self.namespace_sizes
+                .0
+                .iter()
+                .eq(recounted.namespace_sizes.0.iter()),
+            "the size of a namespace is that of its objects"
+        );
+
+        assert!(
+            self.sealings().eq(recounted.sealings()),
+            "each encryption key counts its objects"
+        );
+    }
+
+    /// The part of [`View::check`] that is cheap enough for every command: the counts, the index and the hash keep nothing of
+    /// objects that are gone.
     pub(crate) fn check_totals(&self) {
         debug_assert_eq!(self.bytes == 0, self.is_empty(), "every object has a cost");
 
@@ -418,4 +477,57 @@ fn of_resource(resource: &str) -> impl Fn(&ResourceTable) -> Ordering {
 
 fn cost(entry: Option<&Arc<Entry>>) -> usize {
     entry.map_or(0, |entry| entry.cost())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::StoredObject;
+
+    fn view_with_one_pod() -> View {
+        let object = StoredObject {
+            key: Key::new("pods", "default", "web"),
+            uid: "pod-uid".into(),
+            version: "v1".into(),
+            sealing: None,
+            labels: Vec::new(),
+            attributes: Vec::new(),
+            owners: vec!["owner-uid".into()],
+            metadata: 0..0,
+            revision_at: 0,
+            bytes: "{}".into(),
+        };
+
+        let revision = Revision(1);
+        let view = View::restored(revision, vec![Arc::new(Entry::new(object, revision, revision))]);
+        view.check();
+        view
+    }
+
+    #[test]
+    #[should_panic(expected = "a table counts its objects")]
+    fn the_check_finds_a_wrong_count() {
+        let mut view = view_with_one_pod();
+        view.tables
+            .get_mut(of_resource("pods"))
+            .expect("it has a pod")
+            .len += 1;
+        view.check();
+    }
+
+    #[test]
+    #[should_panic(expected = "the index has one posting for each indexed value")]
+    fn the_check_finds_an_object_that_the_index_lacks() {
+        let mut view = view_with_one_pod();
+        view.index = ViewIndex::default();
+        view.check();
+    }
+
+    #[test]
+    #[should_panic(expected = "the XXH3 hash covers exactly the objects")]
+    fn the_check_finds_a_wrong_hash() {
+        let mut view = view_with_one_pod();
+        view.xxh3 = StateHash::default();
+        view.check();
+    }
 }

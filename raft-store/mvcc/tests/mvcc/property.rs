@@ -165,6 +165,7 @@ proptest! {
                 ModelStep::Raise => raise(&mut state),
             }
 
+            state.check();
             prop_assert_eq!(state.history().oldest().0, model.compacted());
             same_objects(state.view(), &model, model.revision())?;
         }
