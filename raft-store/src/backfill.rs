@@ -19,15 +19,15 @@ const PAUSE_MAX: Duration = Duration::from_secs(300);
 const PAGE_WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// Completes the history whenever it has begun anew. Never returns.
-pub(crate) async fn keep_complete(past: Arc<History>, replica: Replica) {
+pub(crate) async fn keep_complete(history: Arc<History>, replica: Replica) {
     loop {
-        past.shortened().await;
+        history.shortened().await;
         let mut pause = PAUSE_MIN;
 
         loop {
             tokio::time::sleep(pause).await;
 
-            if ask_all(&past, &replica).await {
+            if ask_all(&history, &replica).await {
                 break;
             }
 
@@ -38,13 +38,13 @@ pub(crate) async fn keep_complete(past: Arc<History>, replica: Replica) {
 
 /// Answers the request of another member.
 pub(crate) async fn answer(
-    past: Arc<History>,
+    history: Arc<History>,
     request: &HistoryRequest,
 ) -> Result<HistoryReply, PeerRefusal> {
     let until = Revision(request.until);
 
     let page = blocking(move || {
-        let reader = past.reader();
+        let reader = history.reader();
 
         if reader.now().revision() < until {
             return Err(io::Error::other(format!("revision {until} is not applied yet")));
@@ -59,18 +59,18 @@ pub(crate) async fn answer(
 }
 
 /// Returns whether every other member has given what it has.
-async fn ask_all(past: &Arc<History>, replica: &Replica) -> bool {
-    let before = past.oldest().revision;
+async fn ask_all(history: &Arc<History>, replica: &Replica) -> bool {
+    let before = history.oldest().revision;
     let mut is_done = true;
 
     for other in replica.other_servers() {
-        if let Err(error) = copy_from(past, &other).await {
+        if let Err(error) = copy_from(history, &other).await {
             tracing::debug!(%error, "failed to copy the history of another server, retrying");
             is_done = false;
         }
     }
 
-    let oldest = past.oldest().revision;
+    let oldest = history.oldest().revision;
 
     if oldest < before {
         tracing::info!(%oldest, "copied older history from other servers");
@@ -79,12 +79,12 @@ async fn ask_all(past: &Arc<History>, replica: &Replica) -> bool {
     is_done
 }
 
-async fn copy_from(past: &Arc<History>, other: &PeerClient) -> io::Result<()> {
+async fn copy_from(history: &Arc<History>, other: &PeerClient) -> io::Result<()> {
     let mut unfinished = None;
 
     loop {
-        let past = past.clone();
-        let next = blocking(move || Ok(unfinished.or_else(|| IncomingGeneration::begin(&past))));
+        let history = history.clone();
+        let next = blocking(move || Ok(unfinished.or_else(|| IncomingGeneration::begin(&history))));
         let Some(copy) = next.await? else { return Ok(()) };
 
         let request = HistoryRequest {

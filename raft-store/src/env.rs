@@ -72,7 +72,7 @@ impl Env {
 
 impl fmt::Debug for Env {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.debug_struct("Seams").finish_non_exhaustive()
+        formatter.debug_struct("Env").finish_non_exhaustive()
     }
 }
 

@@ -23,6 +23,9 @@ use crate::error::WatchEnd;
 /// history per watcher; a client that slow should list again.
 pub(crate) const WATCH_BACKLOG_MAX: usize = 4096;
 
+/// Debug builds check all topics at each new or ended watch while there are at most this many. A server has thousands.
+const CHECKED_TOPICS_MAX: usize = 32;
+
 /// The topics, and the revision up to which changes have been dispatched to them.
 pub(crate) struct WatchHub {
     topics: Mutex<Topics>,
@@ -155,18 +158,18 @@ impl WatchHub {
         Revision(self.dispatched.load(Ordering::Acquire))
     }
 
-    /// Subscribes to a subject. No change is lost between `joined` and the first position.
-    pub(crate) fn join(&self, subject: &TopicKey) -> Subscription {
+    /// Subscribes to the topic of a key. No change is lost between `joined` and the first position.
+    pub(crate) fn join(&self, key: &TopicKey) -> Subscription {
         let mut topics = lock(&self.topics);
         let stopped = topics.stopped;
         let seed = *topics.by_resource.hasher();
 
-        let indexes = match &subject.resource {
+        let indexes = match &key.resource {
             Some(resource) => topics.by_resource.entry(resource.clone()).or_default(),
             None => &mut topics.of_any_resource,
         };
 
-        let topic = indexes.topic(subject, seed);
+        let topic = indexes.topic(key, seed);
 
         if stopped {
             topic.end(TopicEnd::Stopped);
@@ -178,6 +181,8 @@ impl WatchHub {
             log.next_position()
         };
 
+        topics.debug_check();
+
         Subscription {
             topic,
             position,
@@ -186,8 +191,10 @@ impl WatchHub {
     }
 
     /// Ends a subscription. The topic is removed with its last watcher.
-    pub(crate) fn leave(&self, subject: &TopicKey, topic: &Arc<Topic>) {
+    pub(crate) fn leave(&self, key: &TopicKey, topic: &Arc<Topic>) {
         let mut topics = lock(&self.topics);
+        topics.debug_check();
+
         let mut log = lock(&topic.log);
         assert!(log.watchers > 0, "a watcher leaves its topic once");
         log.watchers -= 1;
@@ -196,12 +203,12 @@ impl WatchHub {
             return;
         }
 
-        let Some(resource) = &subject.resource else {
-            return topics.of_any_resource.remove(subject, topic);
+        let Some(resource) = &key.resource else {
+            return topics.of_any_resource.remove(key, topic);
         };
 
         if let Some(indexes) = topics.by_resource.get_mut(resource) {
-            indexes.remove(subject, topic);
+            indexes.remove(key, topic);
 
             if indexes.0.is_empty() {
                 topics.by_resource.remove(resource);
@@ -261,46 +268,93 @@ impl WatchHub {
 
 impl Topics {
     fn end_all(&self, end: TopicEnd) {
-        let indexes = self
-            .by_resource
-            .values()
-            .chain([&self.of_any_resource])
-            .flat_map(|indexes| &indexes.0);
+        for topic in self.iter() {
+            topic.end(end);
+        }
+    }
 
-        indexes
+    fn resources(&self) -> impl Iterator<Item = &ResourceTopics> {
+        self.by_resource.values().chain([&self.of_any_resource])
+    }
+
+    fn iter(&self) -> impl Iterator<Item = &Arc<Topic>> {
+        self.resources()
+            .flat_map(|resource| &resource.0)
             .flat_map(|(_, topics)| topics.values())
-            .for_each(|topic| topic.end(end));
+    }
+
+    fn debug_check(&self) {
+        if cfg!(debug_assertions) && self.iter().nth(CHECKED_TOPICS_MAX).is_none() {
+            self.check();
+        }
+    }
+
+    /// Asserts that nothing remains of ended watches, and that each topic announces its position. The caller must not hold
+    /// the lock of a topic.
+    fn check(&self) {
+        for resource in self.by_resource.values() {
+            assert!(!resource.0.is_empty(), "a resource without topics is absent");
+        }
+
+        for resource in self.resources() {
+            for (at, (index, topics)) in resource.0.iter().enumerate() {
+                let is_repeated = resource.0[..at].iter().any(|(earlier, _)| earlier == index);
+
+                assert!(!is_repeated, "a resource has each index once");
+                assert!(!topics.is_empty(), "an index without topics is absent");
+            }
+        }
+
+        for topic in self.iter() {
+            let log = lock(&topic.log);
+            assert!(log.watchers > 0, "a topic without watchers is absent");
+
+            if self.stopped {
+                assert!(log.end.is_some(), "a stopped hub has ended every topic");
+            }
+
+            let expected = match log.end {
+                Some(_) => u64::MAX,
+                None => log.next_position(),
+            };
+
+            assert_eq!(
+                topic.next_position.load(Ordering::SeqCst),
+                expected,
+                "a topic announces the position after its last revision"
+            );
+        }
     }
 }
 
 impl ResourceTopics {
-    /// The topic of a subject, which is created if there is none.
-    fn topic(&mut self, subject: &TopicKey, seed: HashSeed) -> Arc<Topic> {
+    /// The topic of a key, which is created if there is none.
+    fn topic(&mut self, key: &TopicKey, seed: HashSeed) -> Arc<Topic> {
         let at = self
             .0
             .iter()
-            .position(|(index, _)| *index == subject.index)
+            .position(|(index, _)| *index == key.index)
             .unwrap_or_else(|| {
                 self.0.reserve_exact(1);
-                self.0.push((subject.index.clone(), HashMap::with_hasher(seed)));
+                self.0.push((key.index.clone(), HashMap::with_hasher(seed)));
                 self.0.len() - 1
             });
 
         self.0[at]
             .1
-            .entry(subject.value.clone())
+            .entry(key.value.clone())
             .or_insert_with(Topic::new)
             .clone()
     }
 
     /// Removes a topic, unless another one has taken its place.
-    fn remove(&mut self, subject: &TopicKey, topic: &Arc<Topic>) {
-        if let Some((_, topics)) = self.0.iter_mut().find(|(index, _)| *index == subject.index)
+    fn remove(&mut self, key: &TopicKey, topic: &Arc<Topic>) {
+        if let Some((_, topics)) = self.0.iter_mut().find(|(index, _)| *index == key.index)
             && topics
-                .get(&subject.value)
+                .get(&key.value)
                 .is_some_and(|current| Arc::ptr_eq(current, topic))
         {
-            topics.remove(&subject.value);
+            topics.remove(&key.value);
             self.0.retain(|(_, topics)| !topics.is_empty());
         }
     }
@@ -460,4 +514,20 @@ impl TopicLog {
 /// Locks a mutex. It can only be poisoned by a panic that has already ended the store.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().expect("no panic while the lock is held")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    #[should_panic(expected = "a topic without watchers is absent")]
+    fn the_check_finds_a_topic_that_has_outlived_its_watchers() {
+        let hub = WatchHub::new(HashSeed(0), Revision::ZERO);
+        let subscription = hub.join(&TopicKey::new(&Interest::Resource("pods".into()), None));
+
+        lock(&subscription.topic.log).watchers = 0;
+
+        lock(&hub.topics).check();
+    }
 }

@@ -3,16 +3,27 @@
 //! This crate decides when a command is durable, when it becomes visible and which watchers are notified. The crate
 //! `mvcc` decides what a command does. Neither of them interprets the bytes of an object.
 //!
+//! Start with [`Store`], which has all reads, writes and watches. A write takes this path:
+//!
+//! 1. [`Store::propose`] hands a transaction to `replica`, which forwards it to the leader.
+//! 2. A quorum of the members syncs it to their [`log`].
+//! 3. On each member, `machine` applies it and publishes the new state to readers.
+//! 4. `hub` notifies the watchers, and then the proposer gets the outcome.
+//!
 //! | Module | Responsibility |
 //! |---|---|
 //! | `store` | the public interface |
 //! | `replica` | consensus through openraft, requests between members, snapshots, membership, backups |
 //! | [`log`] | log entries in segment files; sled holds the list of the segments |
 //! | `machine` | applies committed commands and publishes the state |
-//! | `hub`, `watcher` | watches |
-//! | [`past`] | the history on disk, in sled |
+//! | `hub`, `watcher` | the topics of all watches, and the position of one watch |
+//! | [`history`], `backfill` | older versions on disk, in sled, and their copy from other members |
 //! | [`peers`] | the gRPC transport for the requests between members |
-//! | `maintenance` | compaction, snapshots and the check of free space |
+//! | `housekeeping`, `maintenance` | decide when to compact and to take a snapshot, and do it |
+//! | `space`, `volume` | the free space on the disk, and the reserve for a full one |
+//! | [`raft_metrics`] | the durations and elections that a member has observed |
+//! | `inspection` | finds damaged files |
+//! | `env` | the clock and the randomness, which the simulator replaces |
 //!
 //! Invariants: nothing is readable or sent to a watcher before it is committed and synced to disk; a slow watcher never
 //! delays apply; this crate does not depend on HTTP or on Kubernetes kinds.

@@ -181,7 +181,8 @@ pub(crate) struct StateMachine {
     changes: Vec<Arc<Change>>,
     outcomes: Vec<(ProposalId, CommandOutcome)>,
     /// Number and size of the changes since progress was last due.
-    unreported: (usize, usize),
+    unreported_changes: usize,
+    unreported_bytes: usize,
 }
 
 impl StateMachine {
@@ -193,7 +194,8 @@ impl StateMachine {
             shared,
             changes: Vec::new(),
             outcomes: Vec::new(),
-            unreported: (0, 0),
+            unreported_changes: 0,
+            unreported_bytes: 0,
         }
     }
 
@@ -296,14 +298,15 @@ impl StateMachine {
         self.shared.unread.add(&self.changes);
         self.publish_state();
         self.shared.hub.dispatch(self.changes.iter(), revision);
-        self.unreported.0 += self.changes.len();
-        self.unreported.1 += self.changes.iter().map(|change| change.cost()).sum::<usize>();
 
-        if StoreLimits::default()
-            .for_state(self.state.view())
-            .wants_progress(self.unreported.0, self.unreported.1)
-        {
-            self.unreported = (0, 0);
+        self.unreported_changes += self.changes.len();
+        self.unreported_bytes += self.changes.iter().map(|change| change.cost()).sum::<usize>();
+
+        let limits = StoreLimits::default().for_state(self.state.view());
+
+        if limits.wants_progress(self.unreported_changes, self.unreported_bytes) {
+            self.unreported_changes = 0;
+            self.unreported_bytes = 0;
             self.shared.progress_due.send_replace(());
         }
 

@@ -33,7 +33,7 @@ pub(crate) struct StoreMaintenance {
 impl StoreMaintenance {
     /// Compacts history, takes snapshots and purges the log when that is due. Checks shortly after each write, and at
     /// long intervals otherwise.
-    pub(crate) async fn run(self, seams: Env, limits: StoreLimits) {
+    pub(crate) async fn run(self, env: Env, limits: StoreLimits) {
         let Self {
             replica,
             shared,
@@ -50,10 +50,10 @@ impl StoreMaintenance {
             tokio::time::sleep(HOUSEKEEPING_INTERVAL).await;
             applied.mark_unchanged();
             let limits = limits.for_state(shared.state().view());
-            let due = retention.plan(seams.clock.now(), shared.state().history(), &limits);
+            let due = retention.plan(env.clock.now(), shared.state().history(), &limits);
 
             if let Some(at) = due.filter(|_| replica.leads().is_some()) {
-                let command = Command::new(proposal_id(&seams), CommandBody::Compact(at));
+                let command = Command::new(proposal_id(&env), CommandBody::Compact(at));
 
                 // Other members forward writes, which would not end the wait.
                 let may_wait = replica.is_alone() && !is_crowded(shared.state().history(), &limits);

@@ -48,8 +48,8 @@ pub(crate) fn cost(command: &Command) -> usize {
     }
 }
 
-pub(crate) fn proposal_id(seams: &Env) -> ProposalId {
-    let high = seams.random.next();
-    let low = seams.random.next();
+pub(crate) fn proposal_id(env: &Env) -> ProposalId {
+    let high = env.random.next();
+    let low = env.random.next();
     ProposalId(u128::from(high) << 64 | u128::from(low))
 }

@@ -245,20 +245,20 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn an_election_has_the_cause_that_preceded_it() {
-        let vitals = RaftMetrics::default();
-        let elect = |term| vitals.on_leader(Duration::ZERO, term, 1);
+        let raft_metrics = RaftMetrics::default();
+        let elect = |term| raft_metrics.on_leader(Duration::ZERO, term, 1);
         elect(1);
-        vitals.expect(ElectionCause::Transfer);
+        raft_metrics.expect(ElectionCause::Transfer);
         elect(1);
         elect(2);
         elect(3);
-        vitals.on_sync(SLOW_SYNC);
+        raft_metrics.on_sync(SLOW_SYNC);
         elect(4);
-        vitals.expect(ElectionCause::Transfer);
+        raft_metrics.expect(ElectionCause::Transfer);
         tokio::time::sleep(2 * CAUSE_AGE_MAX).await;
         elect(5);
 
-        let causes: Vec<&str> = vitals
+        let causes: Vec<&str> = raft_metrics
             .elections()
             .iter()
             .map(|election| election.cause.as_str())
@@ -269,6 +269,6 @@ mod tests {
             ["start", "transfer", "lost_leader", "slow_disk", "lost_leader"]
         );
 
-        assert_eq!(vitals.elections_by(ElectionCause::LostLeader), 2);
+        assert_eq!(raft_metrics.elections_by(ElectionCause::LostLeader), 2);
     }
 }

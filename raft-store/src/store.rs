@@ -1,4 +1,7 @@
 //! The public interface of the store.
+//!
+//! Reads use the state that this member has published, and take no lock that a write holds. A write goes through
+//! `Store::submit_in`: the replica commits it, and the state machine reports its outcome when it has applied it.
 
 mod epochs;
 mod members;
@@ -97,7 +100,7 @@ pub struct Store {
 struct StoreInner {
     shared: Arc<PublishedState>,
     replica: Replica,
-    seams: Env,
+    env: Env,
     leadership: Arc<watch::Sender<Option<Term>>>,
     membership: Arc<watch::Sender<Vec<MemberInfo>>>,
     stopped: AtomicBool,
@@ -105,7 +108,7 @@ struct StoreInner {
     tasks: CancellationToken,
     /// The space on the disk; `None` for a store in memory or on a medium of the caller.
     space: Option<Arc<DiskSpace>>,
-    past: Arc<History>,
+    history: Arc<History>,
     identity: Option<Arc<str>>,
     epochs: epochs::EpochCounter,
     summaries: crate::SummaryChannel,
@@ -122,22 +125,27 @@ impl Drop for StoreInner {
 impl Store {
     /// Opens the store. If this member is the only voter, reads and writes are possible at once; otherwise the first
     /// read or write waits for a leader.
-    pub async fn open(options: StoreOptions, seams: Env) -> Result<Self, OpenError> {
-        match options.data_dir.clone() {
-            None => Self::open_on(|| Ok(RaftStorage::in_memory()), options, seams).await,
-            Some(dir) => {
-                let space = Arc::new(DiskSpace::of(&dir));
-                let dir = Arc::<Path>::from(dir);
-                let within = space.clone();
-                let opener = Arc::new(move || opened_aside(dir.clone(), within.clone()));
-                let thread = StoreThread::start().await.map_err(OpenError::Medium)?;
-                let runtime = thread.runtime().clone();
-                let starting = runtime.spawn(Self::start(opener, Some(space), Some(thread), options, seams));
+    pub async fn open(options: StoreOptions, env: Env) -> Result<Self, OpenError> {
+        let Some(dir) = options.data_dir.clone() else {
+            return Self::open_on(|| Ok(RaftStorage::in_memory()), options, env).await;
+        };
 
-                starting
-                    .await
-                    .unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
-            }
+        let space = Arc::new(DiskSpace::of(&dir));
+
+        let opener = {
+            let dir = Arc::<Path>::from(dir);
+            let space = space.clone();
+            Arc::new(move || open_storage(dir.clone(), space.clone()))
+        };
+
+        // The tasks that `start` spawns belong to the runtime in which it runs, so it runs on the thread of the store.
+        let thread = StoreThread::start().await.map_err(OpenError::Medium)?;
+        let runtime = thread.runtime().clone();
+        let starting = runtime.spawn(Self::start(opener, Some(space), Some(thread), options, env));
+
+        match starting.await {
+            Ok(started) => started,
+            Err(error) => std::panic::resume_unwind(error.into_panic()),
         }
     }
 
@@ -146,16 +154,13 @@ impl Store {
     pub async fn open_on(
         medium: impl Fn() -> io::Result<RaftStorage> + Send + Sync + 'static,
         options: StoreOptions,
-        seams: Env,
+        env: Env,
     ) -> Result<Self, OpenError> {
-        Self::start(
-            Arc::new(move || std::future::ready(medium()).boxed()),
-            None,
-            None,
-            options,
-            seams,
-        )
-        .await
+        let opener = Arc::new(move || std::future::ready(medium()).boxed());
+        let space = None;
+        let thread = None;
+
+        Self::start(opener, space, thread, options, env).await
     }
 
     fn start(
@@ -163,33 +168,42 @@ impl Store {
         space: Option<Arc<DiskSpace>>,
         thread: Option<StoreThread>,
         options: StoreOptions,
-        seams: Env,
+        env: Env,
     ) -> BoxFuture<'static, Result<Self, OpenError>> {
         Box::pin(async move {
             let identity = options.peering.as_ref().map(|peering| peering.cluster.clone());
             let peering = options.peering.map(Arc::new);
             let alarm = PanicAlarm::default();
-            let id = options.member;
-            let held = options.limits.log_held_bytes_max;
-            let starting = Replica::start(opener, id, peering, held, thread.is_some(), &seams, alarm.clone());
-            let (replica, background, shared) = starting.await?;
-            let tasks = CancellationToken::new();
-            let guarded = |part, work| tokio::spawn(guarded(tasks.clone(), alarm.guard(part), work));
+            let log_held_bytes_max = options.limits.log_held_bytes_max;
+            let has_own_thread = thread.is_some();
 
-            for (part, work) in replica.work(background) {
-                guarded(part, work);
+            let starting = Replica::start(
+                opener,
+                options.member,
+                peering,
+                log_held_bytes_max,
+                has_own_thread,
+                &env,
+                alarm.clone(),
+            );
+            let (replica, background, shared) = starting.await?;
+
+            let tasks = CancellationToken::new();
+            let spawn = |name, work| tokio::spawn(run_guarded(tasks.clone(), alarm.guard(name), work));
+
+            for (name, work) in replica.work(background) {
+                spawn(name, work);
             }
 
             let leadership = Arc::new(watch::Sender::new(replica.leads()));
             let membership = Arc::new(watch::Sender::new(replica.members()));
-            let supervised = replica.clone().supervise(leadership.clone(), membership.clone());
-            guarded("the supervisor", supervised.boxed());
+            let supervising = replica.clone().supervise(leadership.clone(), membership.clone());
+            spawn("the supervisor", supervising.boxed());
 
+            // A witness may win an election, but it serves no clients.
             if replica.is_witness() {
-                guarded(
-                    "the handover",
-                    replica.clone().keep_handing_over(leadership.subscribe()).boxed(),
-                );
+                let handing_over = replica.clone().keep_handing_over(leadership.subscribe());
+                spawn("the handover", handing_over.boxed());
             }
 
             let maintenance = StoreMaintenance {
@@ -198,54 +212,51 @@ impl Store {
                 space: space.clone(),
             };
 
-            guarded(
+            spawn(
                 "housekeeping",
-                maintenance.run(seams.clone(), options.limits).boxed(),
+                maintenance.run(env.clone(), options.limits).boxed(),
             );
 
             if let Some(space) = &space {
                 let watching = watch_space(space.clone(), replica.clone(), shared.clone());
-                guarded("the check of free space", watching.boxed());
+                spawn("the check of free space", watching.boxed());
             }
 
-            let has_history = space.is_some() && !replica.is_witness();
+            // Only clients read the history, and a witness has none.
+            let has_history_on_disk = space.is_some() && !replica.is_witness();
 
-            let dir = options
-                .data_dir
-                .filter(|_| has_history)
-                .map(|dir| dir.join(history::FOLDER));
+            let history_dir = match options.data_dir {
+                Some(dir) if has_history_on_disk => Some(dir.join(history::FOLDER)),
+                _ => None,
+            };
 
-            let past = Arc::new(History::open(dir, shared.clone(), seams.clock.clone()));
+            let history = Arc::new(History::open(history_dir, shared.clone(), env.clock.clone()));
 
-            if has_history {
-                guarded("the history on disk", past.clone().keep().boxed());
+            if has_history_on_disk {
+                spawn("the history on disk", history.clone().keep().boxed());
 
-                guarded(
-                    "the copy of the history",
-                    backfill::keep_complete(past.clone(), replica.clone()).boxed(),
-                );
+                let copying = backfill::keep_complete(history.clone(), replica.clone());
+                spawn("the copy of the history", copying.boxed());
             }
 
-            let stopped = AtomicBool::new(false);
+            let inner = Arc::new(StoreInner {
+                shared,
+                replica,
+                env,
+                leadership,
+                membership,
+                stopped: AtomicBool::new(false),
+                alarm,
+                tasks,
+                space,
+                history,
+                identity,
+                epochs: epochs::EpochCounter::default(),
+                summaries: crate::SummaryChannel::default(),
+                _thread: thread,
+            });
 
-            Ok(Self {
-                inner: Arc::new(StoreInner {
-                    shared,
-                    replica,
-                    seams,
-                    leadership,
-                    membership,
-                    stopped,
-                    alarm,
-                    tasks,
-                    space,
-                    past,
-                    identity,
-                    epochs: epochs::EpochCounter::default(),
-                    summaries: crate::SummaryChannel::default(),
-                    _thread: thread,
-                }),
-            })
+            Ok(Self { inner })
         })
     }
 
@@ -298,12 +309,12 @@ impl Store {
 
     /// The history of this member, including the changes that are only on disk.
     pub fn past(&self) -> &History {
-        &self.inner.past
+        &self.inner.history
     }
 
     /// The durations and elections that this member has observed.
     pub fn vitals(&self) -> &RaftMetrics {
-        self.inner.replica.vitals()
+        self.inner.replica.raft_metrics()
     }
 
     /// The requests of other members for what this one reports about its own health.
@@ -333,7 +344,8 @@ impl Store {
 
     /// Removes history at or below a revision. Housekeeping does this automatically, as the limits require.
     pub async fn compact(&self, at: Revision) -> Result<(), ProposeError> {
-        self.submit_in(None, CommandBody::Compact(at), 0).await.map(drop)
+        self.submit(CommandBody::Compact(at)).await?;
+        Ok(())
     }
 
     /// The feature level that the cluster uses, as far as this member has applied the log.
@@ -349,7 +361,8 @@ impl Store {
 
     /// Asks every member, learners included, which feature levels it supports.
     pub async fn member_levels(&self) -> Vec<MemberLevel> {
-        self.inner.replica.member_levels().await.1
+        let (_membership, levels) = self.inner.replica.member_levels().await;
+        levels
     }
 
     /// Raises the cluster's feature level to the highest one that this version supports, and returns the level. Does
@@ -367,16 +380,16 @@ impl Store {
 
             let (membership, members) = self.inner.replica.member_levels().await;
 
-            members
-                .iter()
-                .try_for_each(|member| member.check(FEATURE_LEVEL_MAX))?;
+            for member in &members {
+                member.check(FEATURE_LEVEL_MAX)?;
+            }
 
             let body = CommandBody::RaiseFeatureLevel {
                 level: FEATURE_LEVEL_MAX,
                 membership,
             };
 
-            match self.submit_in(None, body, 0).await? {
+            match self.submit(body).await? {
                 CommandOutcome::Applied { .. } => {
                     tracing::info!(level = FEATURE_LEVEL_MAX, "feature level raised");
                     Ok(FEATURE_LEVEL_MAX)
@@ -386,6 +399,15 @@ impl Store {
         })
     }
 
+    /// Submits a command that writes no objects. It belongs to no epoch, and its size is negligible.
+    async fn submit(&self, body: CommandBody) -> Result<CommandOutcome, ProposeError> {
+        let epoch = None;
+        let bytes = 0;
+
+        self.submit_in(epoch, body, bytes).await
+    }
+
+    /// Has a command committed, and waits until this member has applied it.
     async fn submit_in(
         &self,
         epoch: Option<RewindEpoch>,
@@ -395,21 +417,24 @@ impl Store {
         let submitter = self.inner.replica.submitter();
         let room = submitter.room(bytes).await?;
 
+        // The epoch may have ended during the wait for room.
         if let Some(refused) = self.inner.epochs.refusal(epoch) {
             return Ok(refused);
         }
 
-        let proposal = proposal_id(&self.inner.seams);
+        // The outcome is expected first, because the command may be applied before the submitter answers.
+        let proposal = proposal_id(&self.inner.env);
         let mut outcome = self.inner.shared.expect_outcome(proposal);
+
         let patience = patience(&body);
-        let written = submitter.submit(Command::new(proposal, body), Some(room), patience);
+        let writing = submitter.submit(Command::new(proposal, body), Some(room), patience);
 
-        let written = tokio::time::timeout(WRITE_WAIT_MAX, written)
-            .await
-            .ok()
-            .and_then(Result::ok);
+        let written = match tokio::time::timeout(WRITE_WAIT_MAX, writing).await {
+            Ok(Ok(written)) => written,
+            Ok(Err(_)) | Err(_) => Err(ProposeError::Unknown),
+        };
 
-        let wait_max = match written.unwrap_or(Err(ProposeError::Unknown)) {
+        let wait_max = match written {
             Ok(()) => OUTCOME_WAIT_MAX,
             // The command may still be applied. Then its outcome is known after all.
             Err(ProposeError::Unknown) if self.inner.replica.has_peers() => UNKNOWN_WAIT_MAX,
@@ -419,14 +444,20 @@ impl Store {
             }
         };
 
+        // An outcome that has already arrived needs no timer.
         match outcome.try_recv() {
+            Ok(outcome) => return Ok(outcome),
+            Err(TryRecvError::Closed) => return Err(ProposeError::Unknown),
             Err(TryRecvError::Empty) => {}
-            known => return known.map_err(|_| ProposeError::Unknown),
         }
 
-        let outcome = tokio::time::timeout(wait_max, outcome).await;
+        let received = tokio::time::timeout(wait_max, outcome).await;
         self.inner.shared.forget_outcome(proposal);
-        outcome.ok().and_then(Result::ok).ok_or(ProposeError::Unknown)
+
+        match received {
+            Ok(Ok(outcome)) => Ok(outcome),
+            Ok(Err(_)) | Err(_) => Err(ProposeError::Unknown),
+        }
     }
 
     /// The runtime in which the connections to other members should run.
@@ -446,11 +477,9 @@ impl Store {
         if let PeerRequest::Summary(wanted) = &request {
             self.inner.replica.check_addressee(&request)?;
 
-            return Ok(PeerReply::Summary(
-                self.summaries()
-                    .answer(wanted, self.inner.seams.clock.now())
-                    .await,
-            ));
+            let now = self.inner.env.clock.now();
+            let summary = self.summaries().answer(wanted, now).await;
+            return Ok(PeerReply::Summary(summary));
         }
 
         let PeerRequest::History(wanted) = &request else {
@@ -465,9 +494,8 @@ impl Store {
             });
         }
 
-        backfill::answer(self.inner.past.clone(), wanted)
-            .await
-            .map(PeerReply::History)
+        let page = backfill::answer(self.inner.history.clone(), wanted).await?;
+        Ok(PeerReply::History(page))
     }
 
     /// Starts to receive a snapshot that another member sends.
@@ -492,8 +520,15 @@ impl Store {
     /// Reports that this member should refuse all writes that can wait: its disk is full, and no other member leads.
     /// They would use up the space that deletions need.
     pub fn refuses_growth(&self) -> Option<Arc<SpaceShortage>> {
-        self.full_disk()
-            .filter(|_| self.leader().is_none() || self.term().is_some())
+        let shortage = self.full_disk()?;
+
+        let follows_another_member = self.leader().is_some() && self.term().is_none();
+
+        if follows_another_member {
+            return None;
+        }
+
+        Some(shortage)
     }
 
     /// Whether this member's state agrees with that of the majority, as far as it has been compared. A wrong state must
@@ -537,28 +572,29 @@ impl Store {
 
     /// Takes a snapshot now and purges the log that it replaces.
     pub async fn snapshot(&self) -> Result<(), StoreReadError> {
-        self.inner
-            .replica
-            .snapshot(&StoreLimits {
-                log_keep_entries: 0,
-                ..StoreLimits::default()
-            })
-            .await
+        let limits = StoreLimits {
+            log_keep_entries: 0,
+            ..StoreLimits::default()
+        };
+
+        self.inner.replica.snapshot(&limits).await
     }
 
     /// Transfers leadership, stops replication, ends every watch and closes the log. Acknowledged writes are kept.
     pub fn shutdown(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             self.inner.replica.hand_over().await;
+
             self.inner.stopped.store(true, Ordering::Release);
             self.inner.replica.submitter().close();
 
             // The tasks end first, so that the supervisor does not start another engine.
             self.inner.tasks.cancel();
             self.inner.replica.stop().await;
+
             self.inner.leadership.send_replace(None);
             self.inner.shared.hub.stop();
-            self.inner.past.close().await;
+            self.inner.history.close().await;
         })
     }
 }
@@ -573,17 +609,21 @@ impl std::fmt::Debug for Store {
 }
 
 /// Opens a directory on another thread, because that blocks on the disk.
-fn opened_aside(dir: Arc<Path>, space: Arc<DiskSpace>) -> BoxFuture<'static, io::Result<RaftStorage>> {
+fn open_storage(dir: Arc<Path>, space: Arc<DiskSpace>) -> BoxFuture<'static, io::Result<RaftStorage>> {
     let opening = tokio::task::spawn_blocking(move || {
+        let storage = RaftStorage::within(&dir, &space)?;
+
         // The reserve exists, and a full disk is known, before the first write.
-        RaftStorage::within(&dir, &space).inspect(|_| space.check())
+        space.check();
+
+        Ok(storage)
     });
 
     async { opening.await.expect("opening does not panic and is not aborted") }.boxed()
 }
 
 /// Runs background work until the store stops. A panic in it raises the alarm.
-async fn guarded(tasks: CancellationToken, guard: PanicGuard, work: BoxFuture<'static, ()>) {
+async fn run_guarded(tasks: CancellationToken, guard: PanicGuard, work: BoxFuture<'static, ()>) {
     let _guard = guard;
     tasks.run_until_cancelled(work).await;
 }

@@ -7,6 +7,9 @@ use std::path::{Path, PathBuf};
 
 use values::mountinfo;
 
+/// The mode of the files of the store, before the umask. It is the one that sled and `File::create` use.
+pub(crate) const FILE_MODE: u32 = 0o666;
+
 /// A mounted file system.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MountedFileSystem {

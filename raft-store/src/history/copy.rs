@@ -20,7 +20,7 @@ const PAGE_BYTES: usize = 1 << 20;
 
 /// A generation that is being received. It is removed if it is dropped before it is complete.
 pub(crate) struct IncomingGeneration {
-    past: Arc<History>,
+    history: Arc<History>,
     /// `None` once it belongs to the history.
     generation: Option<Arc<HistoryGeneration>>,
     /// The changes that have arrived.
@@ -90,21 +90,21 @@ impl HistoryReader {
 
 impl IncomingGeneration {
     /// Prepares the generation before the oldest one; `None` if the history has all that the limits allow. Blocks on the disk.
-    pub(crate) fn begin(past: &Arc<History>) -> Option<Self> {
-        let _writing = past.writing.lock().unwrap_or_else(PoisonError::into_inner);
-        let oldest = past.oldest();
-        let retention = past.retention();
-        let is_behind = past.inventory().is_behind;
+    pub(crate) fn begin(history: &Arc<History>) -> Option<Self> {
+        let _writing = history.writing.lock().unwrap_or_else(PoisonError::into_inner);
+        let oldest = history.oldest();
+        let retention = history.retention();
+        let is_behind = history.inventory().is_behind;
 
         let is_wanted = oldest.revision > Revision::ZERO
             && !is_behind
-            && past.now_us() - oldest.time_us < micros(retention.age)
-            && past.has_room_for(retention.bytes / u64::from(super::GENERATIONS));
+            && history.now_us() - oldest.time_us < micros(retention.age)
+            && history.has_room_for(retention.bytes / u64::from(super::GENERATIONS));
 
-        let dir = past.dir.as_deref().filter(|_| is_wanted)?;
+        let dir = history.dir.as_deref().filter(|_| is_wanted)?;
 
         // One of them may have the name that the copy gets.
-        past.remove_dropped(dir);
+        history.remove_dropped(dir);
 
         let generation = Some(Arc::new(HistoryGeneration::at(HistoryGeneration::folder(
             dir,
@@ -112,7 +112,7 @@ impl IncomingGeneration {
         ))));
 
         Some(Self {
-            past: past.clone(),
+            history: history.clone(),
             generation,
             extent: RevisionRange {
                 from: oldest,
@@ -128,12 +128,12 @@ impl IncomingGeneration {
 
     /// Stores the next page. Blocks on the disk.
     pub(crate) fn take(mut self, page: HistoryReply) -> io::Result<PageOutcome> {
-        let past = self.past.clone();
+        let history = self.history.clone();
         let after = Revision(page.after);
-        let _writing = past.writing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _writing = history.writing.lock().unwrap_or_else(PoisonError::into_inner);
         let generation = self.generation.clone().expect("a complete copy takes no page");
 
-        if after >= self.wanted() || !past.has_room_for(generation.bytes()) {
+        if after >= self.wanted() || !history.has_room_for(generation.bytes()) {
             return Ok(PageOutcome::NotNeeded);
         }
 
@@ -158,7 +158,7 @@ impl IncomingGeneration {
 
         generation.commit(self.extent)?;
         generation.close();
-        let mut inventory = past.inventory();
+        let mut inventory = history.inventory();
 
         // The history may have begun again meanwhile.
         if inventory.oldest() != self.extent.until || inventory.is_behind {

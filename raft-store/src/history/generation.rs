@@ -25,6 +25,7 @@ use mvcc::Revision;
 use super::index;
 use super::record::{HistoryRecord, RecentChange, StorableChange, damaged};
 use crate::log::SledDatabase;
+use crate::volume::FILE_MODE;
 
 /// sled writes a page that is larger than a quarter of a segment to a file that it never syncs. A page has up to seventeen
 /// parts, which stay below that.
@@ -213,11 +214,7 @@ impl HistoryGeneration {
             return file.sync_data();
         }
 
-        let unfinished = self.dir.join("extent.new");
-        let mut file = File::create(&unfinished)?;
-        file.write_all(text.as_bytes())?;
-        file.sync_all()?;
-        fs::rename(unfinished, self.dir.join(EXTENT))
+        durable::write(&self.dir.join(EXTENT), FILE_MODE, text)
     }
 
     /// The records of the last chunk that begins at or before a revision.
@@ -301,9 +298,11 @@ impl HistoryGeneration {
             fs::create_dir_all(&self.dir)?;
             *handle = DatabaseHandle::Open(Arc::new(SledDatabase::open(&self.dir, SEGMENT_BYTES)?));
 
-            for file in ["conf", "db", "."] {
+            for file in ["conf", "db"] {
                 File::open(self.dir.join(file))?.sync_all()?;
             }
+
+            durable::sync_directory(&self.dir)?;
         }
 
         match &*handle {

@@ -213,16 +213,16 @@ impl History {
     pub(crate) fn bridge(dir: PathBuf, last: StoreState, next: Revision) {
         let Env { clock, hash_seed, .. } = Env::system();
         let revision = last.revision();
-        let past = Self::open(Some(dir), PublishedState::new(last, hash_seed), clock);
+        let history = Self::open(Some(dir), PublishedState::new(last, hash_seed), clock);
 
         // The running server applies its limits.
-        past.retain(HistoryRetention {
+        history.retain(HistoryRetention {
             age: Duration::MAX,
             bytes: u64::MAX,
         });
 
         {
-            let (mut inventory, _) = past.look();
+            let (mut inventory, _) = history.look();
 
             // Files that are ahead of the log describe changes that are lost. The next start finds a gap, and removes them.
             let Some(seen) = inventory.seen.as_mut().filter(|seen| seen.revision == revision) else {
@@ -232,7 +232,7 @@ impl History {
             seen.revision = next;
         }
 
-        past.write();
+        history.write();
     }
 
     /// Follows the state and writes its changes. Never returns.
@@ -250,8 +250,8 @@ impl History {
 
             if (is_full || tidied.elapsed() >= age) && writing.as_ref().is_none_or(|task| task.is_finished())
             {
-                let past = self.clone();
-                writing = Some(tokio::task::spawn_blocking(move || past.write()));
+                let history = self.clone();
+                writing = Some(tokio::task::spawn_blocking(move || history.write()));
                 tidied = tokio::time::Instant::now();
             }
         }
@@ -263,18 +263,19 @@ impl History {
             return;
         }
 
-        let past = self.clone();
+        let history = self.clone();
 
         let closing = tokio::task::spawn_blocking(move || {
-            let is_compacted = past.look().0.recent_from.revision < past.shared.state().history().oldest();
-            let is_behind = past.inventory().is_behind;
+            let is_compacted =
+                history.look().0.recent_from.revision < history.shared.state().history().oldest();
+            let is_behind = history.inventory().is_behind;
 
             if is_compacted || is_behind {
-                past.write();
+                history.write();
             }
 
-            let _writing = past.writing.lock().unwrap_or_else(PoisonError::into_inner);
-            let generations = past.inventory().generations.clone();
+            let _writing = history.writing.lock().unwrap_or_else(PoisonError::into_inner);
+            let generations = history.inventory().generations.clone();
             generations.iter().for_each(|(_, generation)| generation.close());
         });
 
@@ -332,12 +333,14 @@ impl History {
             self.retire_backlog(dir, retention);
         }
 
-        let written = match retention.keeps_any() {
-            true if is_short => Err(io::ErrorKind::StorageFull.into()),
+        let written = if !retention.keeps_any() {
+            Ok(())
+        } else if is_short {
+            Err(io::ErrorKind::StorageFull.into())
+        } else {
             // sled panics on some damaged files.
-            true => std::panic::catch_unwind(AssertUnwindSafe(|| self.append(dir, retention)))
-                .unwrap_or_else(|_| Err(io::Error::other("sled has panicked"))),
-            false => Ok(()),
+            std::panic::catch_unwind(AssertUnwindSafe(|| self.append(dir, retention)))
+                .unwrap_or_else(|_| Err(io::Error::other("sled has panicked")))
         };
 
         let generations = self.inventory().generations.clone();
@@ -365,6 +368,10 @@ impl History {
         }
 
         self.remove_dropped(dir);
+
+        if cfg!(debug_assertions) {
+            self.inventory().check();
+        }
     }
 
     fn append(&self, dir: &Path, retention: HistoryRetention) -> io::Result<()> {
@@ -509,6 +516,36 @@ impl HistoryInventory {
         self.generations
             .first()
             .map_or(self.recent_from, |(extent, _)| extent.from)
+    }
+
+    /// Asserts that the generations and the recent changes follow each other, and that the size agrees with the changes.
+    fn check(&self) {
+        for ((extent, _), (next, _)) in self.generations.iter().zip(self.generations.iter().skip(1)) {
+            assert_eq!(extent.until, next.from, "the generations have no gaps");
+        }
+
+        if let Some((last, _)) = self.generations.last() {
+            assert_eq!(
+                last.until, self.recent_from,
+                "the recent changes follow the last generation"
+            );
+        }
+
+        if self.backlog.is_some() {
+            assert!(self.is_behind, "the deletions are behind while a backlog waits");
+        }
+
+        let revisions = self.recent.iter().map(|recent| recent.change.revision);
+        assert!(
+            revisions.is_sorted_by(|one, next| one < next),
+            "the recent changes are in order"
+        );
+
+        let bytes: usize = self.recent.iter().map(|recent| recent.cost).sum();
+        assert_eq!(
+            self.recent_bytes, bytes,
+            "the recent size is that of the recent changes"
+        );
     }
 
     /// Returns whether the history has begun again.

@@ -32,7 +32,7 @@ struct Rig {
     dir: tempfile::TempDir,
     machine: StateMachine,
     clock: Arc<Seconds>,
-    past: Arc<History>,
+    history: Arc<History>,
     retention: HistoryRetention,
     /// The state after each transaction, with its time.
     states: Vec<(i64, View)>,
@@ -44,19 +44,19 @@ impl Rig {
         let machine = StateMachine::new(StoreState::default(), HashSeed(0));
         let clock = Arc::<Seconds>::default();
 
-        let past = History::open(
+        let history = History::open(
             Some(dir.path().join("history")),
             machine.shared().clone(),
             clock.clone(),
         );
 
-        past.retain(retention);
+        history.retain(retention);
 
         Self {
             dir,
             machine,
             clock,
-            past: Arc::new(past),
+            history: Arc::new(history),
             retention,
             states: Vec::new(),
         }
@@ -65,13 +65,13 @@ impl Rig {
     fn restart(&mut self) {
         let dir = Some(self.dir.path().join("history"));
 
-        self.past = Arc::new(History::open(
+        self.history = Arc::new(History::open(
             dir,
             self.machine.shared().clone(),
             self.clock.clone(),
         ));
 
-        self.past.retain(self.retention);
+        self.history.retain(self.retention);
     }
 
     fn apply(&mut self, body: CommandBody) {
@@ -82,7 +82,7 @@ impl Rig {
     /// Commits a transaction one second after the last.
     fn commit(&mut self, operations: Vec<WriteOperation>) {
         self.clock.0.fetch_add(1, Ordering::Relaxed);
-        let time_us = self.past.now_us();
+        let time_us = self.history.now_us();
 
         let origin = Some(Arc::new(WriteOrigin {
             time_us,
@@ -126,11 +126,11 @@ impl Rig {
         let mut unfinished = None;
 
         for pages in 0..most {
-            let Some(arrival) = unfinished.or_else(|| IncomingGeneration::begin(&self.past)) else {
+            let Some(arrival) = unfinished.or_else(|| IncomingGeneration::begin(&self.history)) else {
                 return pages;
             };
 
-            let page = other.past.reader().page(arrival.wanted()).unwrap();
+            let page = other.history.reader().page(arrival.wanted()).unwrap();
 
             unfinished = match arrival.take(page).unwrap() {
                 PageOutcome::Incomplete(arrival) => Some(arrival),
@@ -144,7 +144,7 @@ impl Rig {
 
     /// Checks every state that the history claims to have, by time and by revision. Returns their number.
     fn check(&self) -> usize {
-        let mut reader = self.past.reader();
+        let mut reader = self.history.reader();
         let mut checked = 0;
 
         for (time_us, view) in &self.states {
@@ -185,12 +185,12 @@ fn similar_versions_take_little_space() {
 
     let content = noise(1, 4096);
     (0..4096).for_each(|round| rig.put("a", &format!("{content}{round}")));
-    rig.past.write();
+    rig.history.write();
 
     assert!(
-        rig.past.bytes() < 8 << 20,
+        rig.history.bytes() < 8 << 20,
         "{} bytes for 16 MiB of versions",
-        rig.past.bytes()
+        rig.history.bytes()
     );
 }
 
@@ -205,9 +205,9 @@ fn the_cache_is_freed_after_many_writes_and_nothing_is_lost() {
 
     for round in 0..40 {
         rig.put("a", &noise(round, 1 << 19));
-        rig.past.write();
+        rig.history.write();
         rig.compact();
-        closings += usize::from(!rig.past.inventory().generations[0].1.is_open());
+        closings += usize::from(!rig.history.inventory().generations[0].1.is_open());
     }
 
     assert_eq!((closings, rig.check()), (2, 40));
@@ -246,16 +246,16 @@ fn every_state_is_readable_after_it_has_left_the_memory_and_after_restarts() {
         match random.next() % 40 {
             0 => rig.restart(),
             1..4 => {
-                rig.past.write();
+                rig.history.write();
                 rig.compact();
             }
             _ => {}
         }
     }
 
-    assert!(rig.past.inventory().generations.len() > 1);
+    assert!(rig.history.inventory().generations.len() > 1);
     assert_eq!(rig.check(), 400);
-    let mut reader = rig.past.reader();
+    let mut reader = rig.history.reader();
     let mut revisions = Vec::new();
 
     reader
@@ -288,7 +288,7 @@ fn the_changes_of_an_object_have_their_origin_and_the_replaced_version() {
     rig.put("a", "one");
     rig.put("ab", "other");
     rig.put("a", "two");
-    rig.past.write();
+    rig.history.write();
     rig.compact();
     rig.commit(vec![WriteOperation::Delete(key("a"))]);
     let mut seen = Vec::new();
@@ -306,7 +306,7 @@ fn the_changes_of_an_object_have_their_origin_and_the_replaced_version() {
         Ok(true)
     };
 
-    rig.past.reader().changes_of(&key("a"), &mut visit).unwrap();
+    rig.history.reader().changes_of(&key("a"), &mut visit).unwrap();
 
     assert_eq!(
         seen,
@@ -327,13 +327,13 @@ fn the_oldest_changes_go_when_they_exceed_the_size_or_the_age() {
 
     for round in 0..100 {
         rig.put("a", &noise(round, 1 << 19));
-        rig.past.write();
+        rig.history.write();
         rig.compact();
 
         assert!(
-            rig.past.bytes() <= rig.retention.bytes,
+            rig.history.bytes() <= rig.retention.bytes,
             "{} bytes",
-            rig.past.bytes()
+            rig.history.bytes()
         );
     }
 
@@ -345,10 +345,10 @@ fn the_oldest_changes_go_when_they_exceed_the_size_or_the_age() {
 
     rig.clock.0.fetch_add(2 * DAY.as_secs(), Ordering::Relaxed);
     rig.put("a", "new");
-    rig.past.write();
+    rig.history.write();
     assert_eq!(rig.check(), 2);
-    rig.past.retain(HistoryRetention { age: DAY, bytes: 0 });
-    rig.past.write();
+    rig.history.retain(HistoryRetention { age: DAY, bytes: 0 });
+    rig.history.write();
 
     assert_eq!(
         std::fs::read_dir(rig.dir.path().join("history")).unwrap().count(),
@@ -364,7 +364,7 @@ fn after_a_gap_no_wrong_state_is_shown() {
     });
 
     rig.put("a", "one");
-    rig.past.write();
+    rig.history.write();
     rig.put("a", "missed");
     rig.compact();
 
@@ -372,9 +372,9 @@ fn after_a_gap_no_wrong_state_is_shown() {
     rig.machine.replace(rig.machine.state().clone());
     rig.put("a", "three");
     assert_eq!(rig.check(), 2);
-    rig.past.write();
+    rig.history.write();
     rig.restart();
-    assert_eq!((rig.check(), rig.past.oldest().revision), (2, Revision(2)));
+    assert_eq!((rig.check(), rig.history.oldest().revision), (2, Revision(2)));
 }
 
 #[test]
@@ -385,11 +385,11 @@ fn changes_that_are_compacted_before_the_next_look_leave_no_gap() {
     });
 
     rig.put("a", "one");
-    rig.past.write();
+    rig.history.write();
     rig.put("a", "burst");
     rig.compact();
     rig.put("a", "three");
-    assert_eq!((rig.check(), rig.past.oldest().revision), (3, Revision::ZERO));
+    assert_eq!((rig.check(), rig.history.oldest().revision), (3, Revision::ZERO));
 }
 
 #[test]
@@ -400,15 +400,15 @@ fn data_without_its_extent_is_written_again() {
     });
 
     rig.put("a", "one");
-    rig.past.write();
+    rig.history.write();
     let extent = rig.dir.path().join(format!("history/{:020}/extent", 1));
     let before = std::fs::read(&extent).unwrap();
     (0..20).for_each(|round| rig.put("a", &round.to_string().repeat(5000)));
-    rig.past.write();
+    rig.history.write();
     std::fs::write(&extent, before).unwrap();
     rig.restart();
     rig.put("b", "one");
-    rig.past.write();
+    rig.history.write();
     rig.compact();
     assert_eq!(rig.check(), 22);
 }
@@ -421,7 +421,7 @@ fn damaged_files_are_given_up() {
     });
 
     rig.put("a", "one");
-    rig.past.write();
+    rig.history.write();
     rig.restart();
 
     std::fs::write(
@@ -432,12 +432,12 @@ fn damaged_files_are_given_up() {
 
     for content in ["two", "three"] {
         rig.put("a", content);
-        rig.past.write();
+        rig.history.write();
         rig.compact();
     }
 
     assert_eq!(rig.check(), 2);
-    assert!(!rig.past.inventory().is_failing);
+    assert!(!rig.history.inventory().is_failing);
 }
 
 #[test]
@@ -457,14 +457,14 @@ fn leases_are_only_in_the_memory() {
     }
 
     let first = |rig: &Rig| {
-        rig.past
+        rig.history
             .reader()
             .view_at(&[HistoryScope::of(&lease)], Revision(1))
             .unwrap()
     };
 
     assert_eq!(first(&rig).unwrap().get(&lease).unwrap().object.bytes, "one");
-    rig.past.write();
+    rig.history.write();
     rig.compact();
     assert!(first(&rig).is_none());
 }
@@ -486,16 +486,16 @@ fn the_extent_follows_leases_across_a_restart() {
 
     // The text of the extent keeps its length in most rounds, and grows in one.
     for _ in 0..10 {
-        rig.past.write();
+        rig.history.write();
         rig.commit(vec![WriteOperation::Put(lease.clone())]);
     }
 
-    rig.past.write();
+    rig.history.write();
     rig.compact();
     rig.restart();
 
     let first = rig
-        .past
+        .history
         .reader()
         .view_at(&[ALL], Revision(1))
         .unwrap()
@@ -523,9 +523,9 @@ fn the_index_tells_objects_apart_that_share_its_values() {
         );
     }
 
-    rig.past.write();
+    rig.history.write();
     rig.compact();
-    let mut reader = rig.past.reader();
+    let mut reader = rig.history.reader();
 
     for (first, name) in (1..).zip(&names).step_by(7) {
         let mut seen = Vec::new();
@@ -550,7 +550,7 @@ const AMPLE: HistoryRetention = HistoryRetention {
 /// A member with 40 states: three generations of several pages, and changes that are only in the memory.
 fn veteran() -> Rig {
     let mut rig = Rig::new(AMPLE);
-    assert_eq!(rig.past.oldest().revision, Revision::ZERO);
+    assert_eq!(rig.history.oldest().revision, Revision::ZERO);
     let content = noise(1, 1 << 16);
 
     for round in 0..40 {
@@ -563,7 +563,7 @@ fn veteran() -> Rig {
         );
 
         if round % 12 == 11 {
-            rig.past.write();
+            rig.history.write();
             rig.clock.0.fetch_add(DAY.as_secs() / 8, Ordering::Relaxed);
         }
 
@@ -572,7 +572,7 @@ fn veteran() -> Rig {
         }
     }
 
-    assert_eq!(rig.past.inventory().generations.len(), 3);
+    assert_eq!(rig.history.inventory().generations.len(), 3);
     assert_eq!(rig.check(), 40);
     rig
 }
@@ -588,7 +588,7 @@ fn a_copy_has_every_state_also_after_an_interruption_and_a_restart() {
     assert!(rig.copy_from(&veteran, 100) > 3, "generations have several pages");
     assert_eq!(rig.check(), 40);
     rig.put("a", "own");
-    rig.past.write();
+    rig.history.write();
     rig.compact();
     rig.restart();
     assert_eq!((rig.check(), rig.copy_from(&veteran, 100)), (41, 0));
@@ -614,8 +614,8 @@ fn a_copy_stays_within_the_limits() {
 fn a_page_with_other_revisions_than_the_wanted_ones_is_refused() {
     let veteran = veteran();
     let rig = veteran.newcomer(AMPLE);
-    let arrival = IncomingGeneration::begin(&rig.past).unwrap();
-    let page = veteran.past.reader().page(arrival.wanted().next()).unwrap();
+    let arrival = IncomingGeneration::begin(&rig.history).unwrap();
+    let page = veteran.history.reader().page(arrival.wanted().next()).unwrap();
 
     assert!(
         arrival
@@ -630,14 +630,14 @@ fn a_page_with_other_revisions_than_the_wanted_ones_is_refused() {
 fn a_bridge_keeps_every_state_unless_the_files_are_ahead_of_the_log() {
     for is_ahead in [false, true] {
         let mut rig = veteran();
-        rig.past.write();
+        rig.history.write();
         rig.put("a", "only in the log");
         let last = rig.machine.state().clone();
 
         if is_ahead {
             rig.put("a", "lost");
             rig.states.pop();
-            rig.past.write();
+            rig.history.write();
         }
 
         rig.restart();
@@ -656,4 +656,15 @@ fn a_bridge_keeps_every_state_unless_the_files_are_ahead_of_the_log() {
         rig.put("a", "new");
         assert_eq!(rig.check(), if is_ahead { 1 } else { 42 });
     }
+}
+
+#[test]
+#[should_panic(expected = "the recent size is that of the recent changes")]
+fn the_check_finds_a_wrong_size_of_the_recent_changes() {
+    let inventory = super::HistoryInventory {
+        recent_bytes: 1,
+        ..super::HistoryInventory::default()
+    };
+
+    inventory.check();
 }

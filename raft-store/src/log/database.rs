@@ -52,13 +52,13 @@ impl SledDatabase {
             Ok(Self(Some(config.open()?)))
         };
 
-        // sled has no error code for this.
-        lock::patiently(
-            dir,
-            |error| error.to_string().contains("could not acquire lock"),
-            attempt,
-        )
+        lock::patiently(dir, is_locked, attempt)
     }
+}
+
+/// Whether another process has the database open. sled has no error code for this, only a text.
+fn is_locked(error: &io::Error) -> bool {
+    error.to_string().contains("could not acquire lock")
 }
 
 /// Removes the incomplete file that a crash leaves while sled writes its own index: sled would report it as damage. The

@@ -6,7 +6,7 @@
 //! raft.old/  raft/            after a crash here, the original is removed
 //! ```
 
-use std::fs::{self, File};
+use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -20,8 +20,8 @@ pub(super) fn copy_dir(dir: &Path) -> io::Result<PathBuf> {
 /// Replaces the original with the complete copy.
 pub(super) fn swap(dir: &Path) -> io::Result<()> {
     remove(&beside(dir, "old"))?;
-    rename(dir, &beside(dir, "old"))?;
-    rename(&beside(dir, "new"), dir)?;
+    durable::rename(dir, &beside(dir, "old"))?;
+    durable::rename(&beside(dir, "new"), dir)?;
     remove(&beside(dir, "old"))
 }
 
@@ -31,7 +31,7 @@ pub(super) fn finish(dir: &Path) -> io::Result<()> {
     let old = beside(dir, "old");
 
     if old.exists() && !dir.exists() {
-        rename(if copy.exists() { &copy } else { &old }, dir)?;
+        durable::rename(if copy.exists() { &copy } else { &old }, dir)?;
     }
 
     remove(&copy)?;
@@ -40,13 +40,6 @@ pub(super) fn finish(dir: &Path) -> io::Result<()> {
 
 fn beside(dir: &Path, suffix: &str) -> PathBuf {
     dir.with_added_extension(suffix)
-}
-
-fn rename(from: &Path, to: &Path) -> io::Result<()> {
-    fs::rename(from, to)?;
-
-    to.parent()
-        .map_or(Ok(()), |parent| File::open(parent)?.sync_all())
 }
 
 fn remove(dir: &Path) -> io::Result<()> {

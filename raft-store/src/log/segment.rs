@@ -126,7 +126,7 @@ impl LogSegment {
             }
         };
 
-        File::open(dir)?.sync_all()?;
+        durable::sync_directory(dir)?;
 
         Ok(Self {
             number,
@@ -152,7 +152,7 @@ impl LogSegment {
         rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), 0, bytes as u64)?;
         let direct = DirectWriter::open(&path(dir, number));
         file.sync_all()?;
-        File::open(dir)?.sync_all()?;
+        durable::sync_directory(dir)?;
 
         Ok(Self {
             number,

@@ -34,12 +34,15 @@ impl SegmentList {
             SegmentIndex::remove(dir)?;
 
             // The mark must not be removed before the files that it refers to.
-            sync_dir(dir)?;
+            durable::sync_directory(dir)?;
             fs::remove_file(mark)?;
         }
 
-        sync_dir(dir)?;
-        dir.parent().map_or(Ok(()), sync_dir)?;
+        durable::sync_directory(dir)?;
+
+        if let Some(parent) = dir.parent() {
+            durable::sync_directory(parent)?;
+        }
 
         let index = if SegmentIndex::exists(dir) {
             Some(SegmentIndex::open(dir)?)
@@ -85,12 +88,12 @@ impl SegmentList {
     fn create_index(&self) -> io::Result<SegmentIndex> {
         let mark = self.dir.join(FOUNDING);
         File::create(&mark)?;
-        sync_dir(&self.dir)?;
+        durable::sync_directory(&self.dir)?;
         let mut index = SegmentIndex::open(&self.dir)?;
         index.write(self.contents.clone())?;
         index.sync()?;
         fs::remove_file(mark)?;
-        sync_dir(&self.dir)?;
+        durable::sync_directory(&self.dir)?;
         sled::keep_ballast(&self.dir);
         Ok(index)
     }
@@ -105,7 +108,24 @@ impl SegmentList {
 
         self.ensure_index()?.write(contents.clone())?;
         self.contents = contents;
+
+        if cfg!(debug_assertions) {
+            self.check();
+        }
+
         Ok(())
+    }
+
+    /// Asserts that a restart would read this list. Whether the segments agree with it depends on the disk, so the log
+    /// reports that as damage when it is opened.
+    fn check(&self) {
+        match &self.index {
+            Some(index) => assert_eq!(index.contents(), &self.contents, "the index has the current list"),
+            None => assert!(
+                self.contents.segments.keys().eq([&0]),
+                "only the first segment needs no index"
+            ),
+        }
     }
 
     pub(super) fn sync(&self) -> io::Result<()> {
@@ -121,10 +141,6 @@ impl SegmentList {
     pub(super) fn stray_files(&self) -> u64 {
         self.index.as_ref().map_or(0, SegmentIndex::stray_files)
     }
-}
-
-fn sync_dir(dir: &Path) -> io::Result<()> {
-    File::open(dir)?.sync_all()
 }
 
 #[cfg(test)]
@@ -245,6 +261,17 @@ mod tests {
             .len();
 
         assert_eq!((found(&dir), length), (5, SMALL as u64));
+    }
+
+    #[test]
+    #[should_panic(expected = "only the first segment needs no index")]
+    fn the_check_finds_a_segment_that_a_restart_would_miss() {
+        let dir = written(5);
+        let mut list = SegmentList::open(dir.path()).expect("readable");
+
+        list.contents.segments.insert(1, SegmentExtent::default());
+
+        list.check();
     }
 
     #[test]

@@ -120,7 +120,7 @@ impl SegmentIndex {
         let data = File::open(dir.join(DATA))?;
         data.sync_all()?;
         File::open(dir.join(SETTINGS))?.sync_all()?;
-        File::open(dir)?.sync_all()?;
+        durable::sync_directory(dir)?;
         let stored = read(&database)?;
 
         Ok(Self {

@@ -11,6 +11,9 @@ use super::frame::FramePosition;
 /// memory, and small enough that little is read for a single record.
 const SPAN_BYTES: usize = 64 << 10;
 
+/// Debug builds check all spans after each frame while there are at most this many.
+const CHECKED_SPANS_MAX: usize = 64;
+
 /// Consecutive frames in a segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct FrameRange {
@@ -47,6 +50,10 @@ impl SpanIndex {
                 LogOp::Vote(_) | LogOp::Committed(_) => {}
             }
         }
+
+        if cfg!(debug_assertions) && self.0.len() <= CHECKED_SPANS_MAX {
+            self.check();
+        }
     }
 
     /// The spans that contain records of a range.
@@ -56,6 +63,20 @@ impl SpanIndex {
         self.0
             .range(first..)
             .take_while(move |span| span.indexes.start < indexes.end)
+    }
+
+    /// Asserts what the binary search in [`SpanIndex::of`] relies on.
+    fn check(&self) {
+        for span in &self.0 {
+            assert!(!span.indexes.is_empty(), "a span without records is absent");
+        }
+
+        for (span, next) in self.0.iter().zip(self.0.iter().skip(1)) {
+            assert_eq!(
+                span.indexes.end, next.indexes.start,
+                "the spans have no gaps and do not overlap"
+            );
+        }
     }
 
     fn append(&mut self, indexes: Range<u64>, frames: FrameRange) {
@@ -211,5 +232,14 @@ mod tests {
         );
 
         assert_eq!(spans(&index), [(8..9, 2, 300, 100)]);
+    }
+
+    #[test]
+    #[should_panic(expected = "the spans have no gaps and do not overlap")]
+    fn the_check_finds_a_gap() {
+        let frames = frames(0, 0, 100);
+        let spans = [0..2, 3..4].map(|indexes| RecordSpan { indexes, frames });
+
+        SpanIndex(spans.into()).check();
     }
 }

@@ -68,7 +68,7 @@ pub(crate) struct LogWriterTask {
 pub(crate) struct Committer {
     backend: Box<dyn LogBackend>,
     failed: Option<io::ErrorKind>,
-    vitals: Arc<RaftMetrics>,
+    raft_metrics: Arc<RaftMetrics>,
 }
 
 impl LogWriter {
@@ -78,12 +78,12 @@ impl LogWriter {
         backend: Box<dyn LogBackend>,
         own_thread: Option<Arc<AtomicBool>>,
         alarm: PanicAlarm,
-        vitals: Arc<RaftMetrics>,
+        raft_metrics: Arc<RaftMetrics>,
     ) -> Self {
         let committer = Committer {
             backend,
             failed: None,
-            vitals,
+            raft_metrics,
         };
 
         let (sender, receiver) = mpsc::unbounded_channel();
@@ -292,7 +292,7 @@ impl Committer {
         }
 
         let began = Instant::now();
-        self.vitals.on_sync_begun();
+        self.raft_metrics.on_sync_begun();
 
         let result = match self.failed {
             Some(kind) => Err(kind),
@@ -302,7 +302,7 @@ impl Committer {
             }),
         };
 
-        self.vitals.on_sync(began.elapsed());
+        self.raft_metrics.on_sync(began.elapsed());
         self.failed = result.err();
 
         for done in waiting {

@@ -28,7 +28,7 @@ pub(crate) struct AppliedState {
     membership: StoredMembership,
     /// Marks of the current batch.
     marks: Vec<StateMark>,
-    soundness: Arc<ConsistencyCheck>,
+    consistency: Arc<ConsistencyCheck>,
 }
 
 /// Applies entries to the state. The lock is contended only while a failed engine is being replaced.
@@ -41,7 +41,7 @@ pub(crate) struct Applier {
 }
 
 impl AppliedState {
-    pub(crate) fn new(machine: StateMachine, soundness: Arc<ConsistencyCheck>) -> Arc<Mutex<Self>> {
+    pub(crate) fn new(machine: StateMachine, consistency: Arc<ConsistencyCheck>) -> Arc<Mutex<Self>> {
         let last_applied = None;
         let membership = StoredMembership::default();
         let marks = Vec::new();
@@ -51,7 +51,7 @@ impl AppliedState {
             last_applied,
             membership,
             marks,
-            soundness,
+            consistency,
         }))
     }
 
@@ -77,7 +77,7 @@ impl AppliedState {
                 let membership = entry.payload.get_membership().expect("matched above");
                 self.membership = StoredMembership::new(Some(entry.log_id), membership);
 
-                self.soundness
+                self.consistency
                     .ledger()
                     .set_voters(self.membership.membership().voter_ids().collect());
             }
@@ -118,7 +118,7 @@ impl AppliedState {
 
         if let Some(last) = self.last_applied {
             let newest = StateMark::of(self.machine.state(), last.index());
-            self.soundness.ledger().note(&self.marks, newest);
+            self.consistency.ledger().note(&self.marks, newest);
         }
 
         self.marks.clear();
@@ -137,7 +137,7 @@ impl AppliedState {
         self.last_applied = contents.last_applied;
         self.membership = contents.membership;
         self.marks.clear();
-        let mut ledger = self.soundness.ledger();
+        let mut ledger = self.consistency.ledger();
         ledger.begin_again();
         ledger.set_voters(self.membership.membership().voter_ids().collect());
     }

@@ -71,29 +71,65 @@ impl Window {
 
 #[cfg(test)]
 mod tests {
+    use self::Arrival::{Accepted, Refused};
     use super::RequestDeduplicator;
 
-    /// `arrivals` contains request numbers in the order of their arrival; `!` marks those that must be refused.
-    fn check(arrivals: &str) {
+    /// The number of a request, and what must happen to it.
+    #[derive(Debug)]
+    enum Arrival {
+        Accepted(u64),
+        Refused(u64),
+    }
+
+    fn check(arrivals: &[Arrival]) {
+        const SENDER: u64 = 7;
         let mut seen = RequestDeduplicator::default();
 
-        for word in arrivals.split_whitespace() {
-            let (number, expected) = word
-                .strip_suffix('!')
-                .map_or((word, true), |number| (number, false));
-
-            let number: u64 = number.parse().expect("a number");
-            assert_eq!(seen.is_new(7, number), expected, "{word} in {arrivals}");
+        for arrival in arrivals {
+            match *arrival {
+                Accepted(number) => assert!(seen.is_new(SENDER, number), "{arrival:?} in {arrivals:?}"),
+                Refused(number) => assert!(!seen.is_new(SENDER, number), "{arrival:?} in {arrivals:?}"),
+            }
         }
     }
 
     #[test]
     fn a_request_is_accepted_once() {
-        check("1 1! 2 2! 1!");
-        check("3 1 2 1! 2! 3!");
-        check("1 64 1! 65 1! 2 66 2!");
-        check("1 100 100! 1! 36! 37 37!");
-        check("5 500 5! 499 499!");
+        check(&[Accepted(1), Refused(1), Accepted(2), Refused(2), Refused(1)]);
+        check(&[
+            Accepted(3),
+            Accepted(1),
+            Accepted(2),
+            Refused(1),
+            Refused(2),
+            Refused(3),
+        ]);
+        check(&[
+            Accepted(1),
+            Accepted(64),
+            Refused(1),
+            Accepted(65),
+            Refused(1),
+            Accepted(2),
+            Accepted(66),
+            Refused(2),
+        ]);
+        check(&[
+            Accepted(1),
+            Accepted(100),
+            Refused(100),
+            Refused(1),
+            Refused(36),
+            Accepted(37),
+            Refused(37),
+        ]);
+        check(&[
+            Accepted(5),
+            Accepted(500),
+            Refused(5),
+            Accepted(499),
+            Refused(499),
+        ]);
     }
 
     #[test]

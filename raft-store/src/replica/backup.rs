@@ -70,6 +70,11 @@ impl FrozenState {
         self.0.view()
     }
 
+    /// Asserts the invariants of the state, see [`StoreState::check`].
+    pub fn check(&self) {
+        self.0.check();
+    }
+
     /// The form of the hash at the feature level of this state.
     pub fn form(&self) -> HashForm {
         HashForm::at(self.0.feature_level())

@@ -221,6 +221,7 @@ mod tests {
     use super::*;
     use crate::tests::fixture;
 
+    /// The mark at a log index. Equal contents make equal states.
     fn mark(index: u64, content: char) -> StateMark {
         let mut state = StoreState::default();
         let Transaction { operations, .. } = fixture::put("c", &content.to_string());
@@ -242,70 +243,170 @@ mod tests {
         StateMark::of(&state, index)
     }
 
-    /// Reads `64a 70b`: one mark per word, with its index and a letter for the state.
-    fn marks(text: &str) -> Vec<StateMark> {
-        let read = |word: &str| {
-            let (index, content) = word.split_at(word.len() - 1);
-
-            mark(
-                index.parse().expect("a number"),
-                content.chars().next().expect("a letter"),
-            )
-        };
-
-        text.split_whitespace().map(read).collect()
-    }
-
-    fn ledger(voters: u64, own: &str, received: &[&str]) -> ConsistencyLedger {
+    /// The ledger of member 1 with its own marks, and those that it has received from the members 2, 3 and so on.
+    fn ledger(voters: u64, own: &[StateMark], received: &[&[StateMark]]) -> ConsistencyLedger {
         let mut ledger = ConsistencyLedger::default();
         ledger.set_voters((1..=voters).collect());
-        let own = marks(own);
 
         if let Some((newest, older)) = own.split_last() {
             ledger.note(older, *newest);
         }
 
-        for (member, text) in (2..).zip(received) {
-            ledger.receive(member, marks(text));
+        for (member, marks) in (2..).zip(received) {
+            ledger.receive(member, marks.to_vec());
         }
 
         ledger
     }
 
-    /// Checks the agreed mark from the view of member 1, whether member 1 differs from it, and which members it
-    /// reports.
-    fn check(voters: u64, own: &str, received: &[&str], agreed: &str, differs: bool, disputes: &[u64]) {
-        let mut ledger = ledger(voters, own, received);
-        let found = ledger.agreed(1);
-        assert_eq!(found, marks(agreed).pop(), "{own} and {received:?}");
+    /// What member 1 concludes.
+    struct Verdict<'a> {
+        agreed: Option<StateMark>,
+        /// Whether its own state differs from the agreed one.
+        differs: bool,
+        /// The members whose difference it reports.
+        disputes: &'a [u64],
+    }
 
-        assert_eq!(
-            found.is_some_and(|agreed| ledger.differs(&agreed)),
-            differs,
-            "{own} and {received:?}"
-        );
+    #[track_caller]
+    fn check(mut ledger: ConsistencyLedger, expected: Verdict<'_>) {
+        let agreed = ledger.agreed(1);
+        assert_eq!(agreed, expected.agreed);
 
-        assert_eq!(ledger.disputes(1), disputes, "{own} and {received:?}");
+        let differs = agreed.is_some_and(|agreed| ledger.differs(&agreed));
+        assert_eq!(differs, expected.differs);
+
+        assert_eq!(ledger.disputes(1), expected.disputes);
         assert_eq!(ledger.disputes(1), [0; 0], "a difference is reported once");
     }
 
     #[test]
     fn the_state_of_most_voters_is_correct() {
-        check(3, "64a 70b", &["64a 70b", "64a 70b"], "70b", false, &[]);
-        check(3, "64a 70b", &["64a 69z", "64a 68y"], "64a", false, &[]);
-        check(3, "64a 70b", &["64x 70y", "64a 70b"], "70b", false, &[]);
-        check(3, "64x 70y", &["64a 70b", "64a 70b"], "70b", true, &[]);
-        check(3, "64a 128b", &["64a 128b", ""], "128b", false, &[]);
-        check(1, "64a", &[], "64a", false, &[]);
+        check(
+            ledger(
+                3,
+                &[mark(64, 'a'), mark(70, 'b')],
+                &[&[mark(64, 'a'), mark(70, 'b')], &[mark(64, 'a'), mark(70, 'b')]],
+            ),
+            Verdict {
+                agreed: Some(mark(70, 'b')),
+                differs: false,
+                disputes: &[],
+            },
+        );
+
+        check(
+            ledger(
+                3,
+                &[mark(64, 'a'), mark(70, 'b')],
+                &[&[mark(64, 'a'), mark(69, 'z')], &[mark(64, 'a'), mark(68, 'y')]],
+            ),
+            Verdict {
+                agreed: Some(mark(64, 'a')),
+                differs: false,
+                disputes: &[],
+            },
+        );
+
+        check(
+            ledger(
+                3,
+                &[mark(64, 'a'), mark(70, 'b')],
+                &[&[mark(64, 'x'), mark(70, 'y')], &[mark(64, 'a'), mark(70, 'b')]],
+            ),
+            Verdict {
+                agreed: Some(mark(70, 'b')),
+                differs: false,
+                disputes: &[],
+            },
+        );
+
+        check(
+            ledger(
+                3,
+                &[mark(64, 'x'), mark(70, 'y')],
+                &[&[mark(64, 'a'), mark(70, 'b')], &[mark(64, 'a'), mark(70, 'b')]],
+            ),
+            Verdict {
+                agreed: Some(mark(70, 'b')),
+                differs: true,
+                disputes: &[],
+            },
+        );
+
+        check(
+            ledger(
+                3,
+                &[mark(64, 'a'), mark(128, 'b')],
+                &[&[mark(64, 'a'), mark(128, 'b')], &[]],
+            ),
+            Verdict {
+                agreed: Some(mark(128, 'b')),
+                differs: false,
+                disputes: &[],
+            },
+        );
+
+        check(
+            ledger(1, &[mark(64, 'a')], &[]),
+            Verdict {
+                agreed: Some(mark(64, 'a')),
+                differs: false,
+                disputes: &[],
+            },
+        );
     }
 
     #[test]
     fn without_a_majority_a_difference_is_only_reported() {
-        check(3, "64a", &["64x", ""], "", false, &[2]);
-        check(2, "64a 70b", &["64a 70x"], "64a", false, &[2]);
-        check(3, "64a", &["64x", "64y"], "", false, &[2, 3]);
-        check(3, "64a", &["", ""], "", false, &[]);
-        check(3, "128a", &["64x", "64y"], "", false, &[]);
+        check(
+            ledger(3, &[mark(64, 'a')], &[&[mark(64, 'x')], &[]]),
+            Verdict {
+                agreed: None,
+                differs: false,
+                disputes: &[2],
+            },
+        );
+
+        check(
+            ledger(
+                2,
+                &[mark(64, 'a'), mark(70, 'b')],
+                &[&[mark(64, 'a'), mark(70, 'x')]],
+            ),
+            Verdict {
+                agreed: Some(mark(64, 'a')),
+                differs: false,
+                disputes: &[2],
+            },
+        );
+
+        check(
+            ledger(3, &[mark(64, 'a')], &[&[mark(64, 'x')], &[mark(64, 'y')]]),
+            Verdict {
+                agreed: None,
+                differs: false,
+                disputes: &[2, 3],
+            },
+        );
+
+        check(
+            ledger(3, &[mark(64, 'a')], &[&[], &[]]),
+            Verdict {
+                agreed: None,
+                differs: false,
+                disputes: &[],
+            },
+        );
+
+        check(
+            ledger(3, &[mark(128, 'a')], &[&[mark(64, 'x')], &[mark(64, 'y')]]),
+            Verdict {
+                agreed: None,
+                differs: false,
+                disputes: &[],
+            },
+        );
     }
 
     #[test]
@@ -325,7 +426,7 @@ mod tests {
 
     #[test]
     fn marks_of_a_replaced_state_are_not_compared() {
-        let mut ledger = ledger(3, "64a 70b", &[]);
+        let mut ledger = ledger(3, &[mark(64, 'a'), mark(70, 'b')], &[]);
         ledger.begin_again();
         assert!(!ledger.differs(&mark(64, 'x')));
         assert_eq!(ledger.own().count(), 0);

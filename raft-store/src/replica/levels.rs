@@ -13,7 +13,7 @@ use proto::peer as wire;
 
 use super::member::Member;
 use super::membership::{MemberInfo, MembershipError, infos};
-use super::moving::read_index;
+use super::moving::{ReadIndexError, read_index};
 use super::types::{RaftNode, membership_index};
 use super::witness::role;
 use crate::error::{ProposeError, StoreReadError};
@@ -27,7 +27,7 @@ const ANSWER_MAX: Duration = Duration::from_secs(3);
 pub struct MemberLevel {
     /// The member.
     pub member: MemberInfo,
-    /// The highest feature level that the member supports, or the reason why it did not answer.
+    /// The highest feature level that the member supports, or the reason why it did not answer, as a text for the user.
     pub supported: Result<u32, String>,
     /// Index of the last entry in the member's log, if the member has answered and its version sends it.
     pub last_index: Option<u64>,
@@ -124,7 +124,9 @@ impl Member {
 
             MemberLevel {
                 member,
-                supported: asked.map(|reply| reply.feature_level),
+                supported: asked
+                    .map(|reply| reply.feature_level)
+                    .map_err(|error| error.to_string()),
                 last_index,
                 version,
                 skew_ms,
@@ -160,7 +162,7 @@ impl Member {
     }
 
     /// Asks one member for its position and its highest feature level.
-    async fn ask(&self, id: MemberId, address: &str) -> Result<wire::ReadIndexReply, String> {
+    async fn ask(&self, id: MemberId, address: &str) -> Result<wire::ReadIndexReply, ReadIndexError> {
         if id == self.id() {
             return Ok(wire::ReadIndexReply {
                 feature_level: FEATURE_LEVEL_MAX,

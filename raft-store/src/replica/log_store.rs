@@ -36,7 +36,7 @@ struct LogStoreInner {
     /// Maximum size of the entries that stay in memory after they were applied.
     held_bytes_max: usize,
     is_alone: Arc<AtomicBool>,
-    vitals: Arc<RaftMetrics>,
+    raft_metrics: Arc<RaftMetrics>,
 }
 
 impl LogStore {
@@ -45,7 +45,7 @@ impl LogStore {
         let tail = Mutex::default();
         let writer = LogWriter::Discard;
         let held_bytes_max = usize::MAX;
-        let (is_alone, vitals) = Default::default();
+        let (is_alone, raft_metrics) = Default::default();
 
         Self {
             shared: Arc::new(LogStoreInner {
@@ -53,7 +53,7 @@ impl LogStore {
                 writer,
                 held_bytes_max,
                 is_alone,
-                vitals,
+                raft_metrics,
             }),
         }
     }
@@ -64,7 +64,7 @@ impl LogStore {
         held_bytes_max: usize,
         may_block: bool,
         alarm: PanicAlarm,
-        vitals: Arc<RaftMetrics>,
+        raft_metrics: Arc<RaftMetrics>,
     ) -> io::Result<Self> {
         let tail = Mutex::new(LogTail::recovered(backend.load()?)?);
         let is_alone = Arc::<AtomicBool>::default();
@@ -73,7 +73,7 @@ impl LogStore {
             backend,
             may_block.then(|| is_alone.clone()),
             alarm,
-            vitals.clone(),
+            raft_metrics.clone(),
         );
 
         Ok(Self {
@@ -82,7 +82,7 @@ impl LogStore {
                 writer,
                 held_bytes_max,
                 is_alone,
-                vitals,
+                raft_metrics,
             }),
         })
     }
@@ -255,12 +255,12 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             [LogOp::Append(records)].into_iter().chain(committed).collect()
         };
 
-        let vitals = self.shared.vitals.clone();
+        let raft_metrics = self.shared.raft_metrics.clone();
         let began = std::time::Instant::now();
         let (ending, ended) = self.is_alone().then(oneshot::channel::<()>).unzip();
 
         let done = move |result| {
-            vitals.append.observe(began.elapsed());
+            raft_metrics.append.observe(began.elapsed());
             callback.io_completed(result);
             drop(ending);
         };

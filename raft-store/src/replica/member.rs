@@ -81,13 +81,13 @@ pub(super) struct EngineContext {
     pub(super) core: Arc<Mutex<AppliedState>>,
     /// The requests that followers have sent.
     pub(super) arrivals: Arc<Mutex<RequestDeduplicator>>,
-    pub(super) soundness: Arc<ConsistencyCheck>,
+    pub(super) consistency: Arc<ConsistencyCheck>,
     /// Maximum size of the applied entries that the log keeps in memory, in bytes.
     pub(super) log_held_bytes_max: usize,
     /// Whether the store has a thread of its own.
     pub(super) has_own_thread: bool,
     pub(super) alarm: PanicAlarm,
-    pub(super) vitals: Arc<RaftMetrics>,
+    pub(super) raft_metrics: Arc<RaftMetrics>,
     pub(super) clock: Arc<dyn Clock>,
 }
 
@@ -291,8 +291,8 @@ impl Member {
         &self.peers
     }
 
-    pub(super) fn soundness(&self) -> &ConsistencyCheck {
-        &self.context.soundness
+    pub(super) fn consistency(&self) -> &ConsistencyCheck {
+        &self.context.consistency
     }
 
     pub(super) fn id(&self) -> MemberId {
@@ -658,14 +658,15 @@ async fn open_log(
 
     let held = context.log_held_bytes_max;
     let alarm = context.alarm.clone();
-    let vitals = context.vitals.clone();
+    let raft_metrics = context.raft_metrics.clone();
     let has_own_thread = context.has_own_thread;
 
     let opened = if backend.is_inline() {
-        LogStore::open(backend, held, has_own_thread, alarm, vitals)
+        LogStore::open(backend, held, has_own_thread, alarm, raft_metrics)
     } else {
-        let opening =
-            tokio::task::spawn_blocking(move || LogStore::open(backend, held, has_own_thread, alarm, vitals));
+        let opening = tokio::task::spawn_blocking(move || {
+            LogStore::open(backend, held, has_own_thread, alarm, raft_metrics)
+        });
 
         opening.await.expect("loading does not panic and is not aborted")
     };

@@ -22,7 +22,7 @@ use super::transport::PeerRefusal;
 #[cfg(test)]
 use super::types::Membership;
 use super::types::{LogId, RaftNode, StoredMembership};
-use super::witness::{self, role};
+use super::witness::{self, WitnessRuleError, role};
 use crate::member_id::MemberId;
 
 /// Number of entries that a learner may be behind when it becomes a voter. One round of replication sends the rest.
@@ -388,9 +388,9 @@ impl Member {
         use wire::remove_reply::Reply;
 
         if request.id == self.id().0 {
-            if let Err(reason) = witness::check_removal(self.membership().membership(), request.id) {
+            if let Err(error) = witness::check_removal(self.membership().membership(), request.id) {
                 return wire::RemoveReply {
-                    reply: Some(Reply::Refused(reason)),
+                    reply: Some(Reply::Refused(error.to_string())),
                 };
             }
 
@@ -690,8 +690,10 @@ impl Member {
     }
 }
 
-fn refusal(reason: String) -> MembershipError {
-    MembershipError::Refused { reason }
+fn refusal(error: WitnessRuleError) -> MembershipError {
+    MembershipError::Refused {
+        reason: error.to_string(),
+    }
 }
 
 /// The members of a membership.

@@ -14,10 +14,10 @@ use openraft::{ChangeMembers, Precondition};
 use proto::peer as wire;
 use proto::store as stored;
 
-use super::member::Member;
-use super::membership::{CHANGE_MAX, MemberInfo};
+use super::member::{Member, WriteError};
+use super::membership::{CHANGE_MAX, MemberInfo, MembershipError};
 use super::network::{OTHER_REPLY, PeerClient};
-use super::transport::{PeerReply, PeerRequest};
+use super::transport::{PeerReply, PeerRequest, TransportError};
 use super::types::RaftNode;
 use crate::member_id::MemberId;
 
@@ -37,6 +37,42 @@ pub enum AnnounceOutcome {
     Unanswered,
     /// The members do not use the address, for this reason.
     Refused(String),
+}
+
+/// The reason why a member did not tell its position.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ReadIndexError {
+    #[error("{}", .error.reason)]
+    Request { error: TransportError },
+    #[error("{}", OTHER_REPLY)]
+    OtherReply,
+}
+
+/// The reason why the new address of a member is not used. The text is sent to that member, which shows it to the user.
+#[derive(Debug, thiserror::Error)]
+enum MoveError {
+    #[error("server {checker} cannot reach it at {address}: {error}")]
+    Unreachable {
+        checker: MemberId,
+        address: String,
+        error: ReadIndexError,
+    },
+    #[error("server {member} still runs at {address}, so this data directory is a copy of its own")]
+    StillRunning { member: MemberId, address: String },
+    #[error(
+        "server {member} has confirmed log entry {confirmed}, and this data directory ends at {last_index}, so it is an old copy"
+    )]
+    OldCopy {
+        member: MemberId,
+        confirmed: u64,
+        last_index: u64,
+    },
+    #[error(transparent)]
+    Settle(MembershipError),
+    #[error(transparent)]
+    Change(Box<WriteError>),
+    #[error("the new address was not committed within {:?}", CHANGE_MAX)]
+    NotCommitted,
 }
 
 impl Member {
@@ -83,10 +119,10 @@ impl Member {
             announced == AnnounceOutcome::Accepted || others.iter().all(|member| !member.is_voter);
 
         if is_confirmed && self.leads().is_some() {
-            return self
-                .list_address(self.id(), &own)
-                .await
-                .map_or_else(AnnounceOutcome::Refused, |()| AnnounceOutcome::Listed);
+            return match self.list_address(self.id(), &own).await {
+                Ok(()) => AnnounceOutcome::Listed,
+                Err(error) => AnnounceOutcome::Refused(error.to_string()),
+            };
         }
 
         announced
@@ -117,11 +153,9 @@ impl Member {
             return reply;
         }
 
-        reply.sender_refused = self
-            .follow_address(MemberId(from), address)
-            .await
-            .err()
-            .unwrap_or_default();
+        if let Err(error) = self.follow_address(MemberId(from), address).await {
+            reply.sender_refused = error.to_string();
+        }
 
         reply.sender_address = self.used(from).unwrap_or_default();
 
@@ -136,7 +170,7 @@ impl Member {
         reply
     }
 
-    async fn follow_address(&self, member: MemberId, address: &str) -> Result<(), String> {
+    async fn follow_address(&self, member: MemberId, address: &str) -> Result<(), MoveError> {
         let (Some(listed), Some(used)) = (self.listed(member.0), self.used(member.0)) else {
             return Ok(());
         };
@@ -156,21 +190,27 @@ impl Member {
 
     /// Two processes with copies of one data directory would vote twice, and an old copy has forgotten entries that the
     /// member has confirmed.
-    async fn check_move(&self, member: MemberId, old: &str, new: &str) -> Result<(), String> {
+    async fn check_move(&self, member: MemberId, old: &str, new: &str) -> Result<(), MoveError> {
         let confirmed = self.confirmed_by(member);
         let ask = |address| read_index(self.peers().client_at(member, address), "", CHECK_MAX);
 
         match tokio::join!(ask(old), ask(new)) {
-            (_, Err(error)) => Err(format!("server {} cannot reach it at {new}: {error}", self.id())),
+            (_, Err(error)) => Err(MoveError::Unreachable {
+                checker: self.id(),
+                address: new.to_owned(),
+                error,
+            }),
             // The process listens on both addresses.
             (Ok(there), Ok(_)) if there.address == new => Ok(()),
-            (Ok(_), Ok(_)) => Err(format!(
-                "server {member} still runs at {old}, so this data directory is a copy of its own"
-            )),
-            (Err(_), Ok(reply)) if reply.last_index < confirmed => Err(format!(
-                "server {member} has confirmed log entry {confirmed}, and this data directory ends at {}, so it is an old copy",
-                reply.last_index
-            )),
+            (Ok(_), Ok(_)) => Err(MoveError::StillRunning {
+                member,
+                address: old.to_owned(),
+            }),
+            (Err(_), Ok(reply)) if reply.last_index < confirmed => Err(MoveError::OldCopy {
+                member,
+                confirmed,
+                last_index: reply.last_index,
+            }),
             (Err(_), Ok(_)) => Ok(()),
         }
     }
@@ -190,8 +230,8 @@ impl Member {
     }
 
     /// Writes an address into the membership. The precondition keeps it from adding a member that is being removed.
-    async fn list_address(&self, member: MemberId, address: &str) -> Result<(), String> {
-        self.settle().await.map_err(|error| error.to_string())?;
+    async fn list_address(&self, member: MemberId, address: &str) -> Result<(), MoveError> {
+        self.settle().await.map_err(MoveError::Settle)?;
 
         let unchanged = Precondition::LastMembershipLogId {
             last_membership_log_id: self.membership_position(),
@@ -210,8 +250,9 @@ impl Member {
         let changing = self.raft().change_membership_if(change, true, [unchanged]);
 
         match tokio::time::timeout(CHANGE_MAX, changing).await {
-            Ok(changed) => changed.map(drop).map_err(|error| error.to_string()),
-            Err(_) => Err(format!("the new address was not committed within {CHANGE_MAX:?}")),
+            Ok(Ok(_)) => Ok(()),
+            Ok(Err(error)) => Err(MoveError::Change(Box::new(error))),
+            Err(_) => Err(MoveError::NotCommitted),
         }
     }
 
@@ -239,7 +280,7 @@ pub(super) async fn read_index(
     client: PeerClient,
     own: &str,
     within: Duration,
-) -> Result<wire::ReadIndexReply, String> {
+) -> Result<wire::ReadIndexReply, ReadIndexError> {
     let request = wire::ReadIndexRequest {
         envelope: client.envelope(),
         address: own.to_owned(),
@@ -247,8 +288,8 @@ pub(super) async fn read_index(
 
     match client.call(PeerRequest::ReadIndex(request), within).await {
         Ok(PeerReply::ReadIndex(reply)) => Ok(reply),
-        Ok(_) => Err(OTHER_REPLY.into()),
-        Err(error) => Err(error.reason),
+        Ok(_) => Err(ReadIndexError::OtherReply),
+        Err(error) => Err(ReadIndexError::Request { error }),
     }
 }
 

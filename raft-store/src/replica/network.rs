@@ -46,7 +46,7 @@ pub(super) const OTHER_REPLY: &str = "the reply is of another type than the requ
 pub(crate) struct PeerClientFactory {
     me: MemberId,
     peering: Option<Arc<PeerConfig>>,
-    soundness: Arc<ConsistencyCheck>,
+    consistency: Arc<ConsistencyCheck>,
     pace: Arc<AppendPacer>,
     book: Arc<AddressBook>,
 }
@@ -58,7 +58,7 @@ pub(crate) struct PeerClient {
     member: MemberId,
     address: String,
     peering: Option<Arc<PeerConfig>>,
-    soundness: Arc<ConsistencyCheck>,
+    consistency: Arc<ConsistencyCheck>,
     pace: Arc<AppendPacer>,
     /// Has the present address of the member; `None` for a client that calls only `address`.
     book: Option<Arc<AddressBook>>,
@@ -72,12 +72,12 @@ impl PeerClientFactory {
     pub(crate) fn new(
         me: MemberId,
         peering: Option<Arc<PeerConfig>>,
-        soundness: Arc<ConsistencyCheck>,
+        consistency: Arc<ConsistencyCheck>,
     ) -> Self {
         Self {
             me,
             peering,
-            soundness,
+            consistency,
             pace: Arc::default(),
             book: Arc::default(),
         }
@@ -112,7 +112,7 @@ impl PeerClientFactory {
         let Self {
             me,
             peering,
-            soundness,
+            consistency,
             pace,
             book,
         } = self.clone();
@@ -125,7 +125,7 @@ impl PeerClientFactory {
             member,
             address,
             peering,
-            soundness,
+            consistency,
             pace,
             book,
             is_for_heartbeats: false,
@@ -262,7 +262,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
 
         // Only heartbeats carry the mark. They are sent under load too, and the other appends stay small.
         let agreed = if entries.is_empty() {
-            self.soundness.agreed()
+            self.consistency.agreed()
         } else {
             None
         };
@@ -287,7 +287,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
                 reply: Some(reply),
                 marks,
             })) => {
-                self.soundness.hear_of(self.member.0, &marks);
+                self.consistency.hear_of(self.member.0, &marks);
 
                 Ok(match reply {
                     wire::append_reply::Reply::Success(_) => Ok(rpc.last_log_id()),

@@ -134,48 +134,102 @@ impl AppendPacer {
 mod tests {
     use super::*;
 
-    /// Member 1 leads, and member 9 is a witness. Each step is `MEMBER:INDEX`, followed by `z` if the member may rest.
-    fn check(voters: u64, steps: &str) {
-        let pace = AppendPacer::default();
+    const WITNESS: u64 = 9;
 
-        pace.set_voters(
-            (1..=voters)
-                .map(|id| (id, false))
-                .chain(steps.contains("9:").then_some((9, true))),
-        );
+    /// A member acknowledges the log up to an index.
+    #[derive(Debug)]
+    struct Acknowledgement {
+        member: u64,
+        index: u64,
+        may_rest: bool,
+    }
 
-        for step in steps.split_whitespace() {
-            let (member, index) = step.trim_end_matches('z').split_once(':').expect("a colon");
+    fn rests(member: u64, index: u64) -> Acknowledgement {
+        Acknowledgement {
+            member,
+            index,
+            may_rest: true,
+        }
+    }
 
-            let rests = pace.acknowledge(
-                member.parse().expect("a member"),
-                index.parse().expect("an index"),
-            );
+    fn goes_on(member: u64, index: u64) -> Acknowledgement {
+        Acknowledgement {
+            member,
+            index,
+            may_rest: false,
+        }
+    }
 
-            assert_eq!(rests, step.ends_with('z'), "{step} in {steps}");
+    /// The servers from 1 to `servers` vote, and the first leads. The witness votes if it acknowledges anything.
+    fn check(servers: u64, steps: &[Acknowledgement]) {
+        let mut voters: Vec<u64> = (1..=servers).collect();
+
+        if steps.iter().any(|step| step.member == WITNESS) {
+            voters.push(WITNESS);
+        }
+
+        let pacer = AppendPacer::default();
+        pacer.set_voters(voters.into_iter().map(|id| (id, id == WITNESS)));
+
+        for step in steps {
+            let may_rest = pacer.acknowledge(step.member, step.index);
+            assert_eq!(may_rest, step.may_rest, "{step:?} in {steps:?}");
         }
     }
 
     #[test]
     fn only_members_that_the_quorum_does_not_need_rest() {
-        check(3, "2:1 3:1z 2:2 2:3 3:2z 3:4 2:4z 3:5");
-        check(5, "2:1 3:1 4:1z 5:1z 4:2 2:2 3:2z");
-        check(2, "2:1 2:2");
+        check(
+            3,
+            &[
+                goes_on(2, 1),
+                rests(3, 1),
+                goes_on(2, 2),
+                goes_on(2, 3),
+                rests(3, 2),
+                goes_on(3, 4),
+                rests(2, 4),
+                goes_on(3, 5),
+            ],
+        );
+        check(
+            5,
+            &[
+                goes_on(2, 1),
+                goes_on(3, 1),
+                rests(4, 1),
+                rests(5, 1),
+                goes_on(4, 2),
+                goes_on(2, 2),
+                rests(3, 2),
+            ],
+        );
+        check(2, &[goes_on(2, 1), goes_on(2, 2)]);
     }
 
     #[test]
     fn a_witness_rests_but_lets_no_server_rest() {
-        check(2, "9:1 2:1 2:2 9:2z 9:3 2:3");
+        check(
+            2,
+            &[
+                goes_on(WITNESS, 1),
+                goes_on(2, 1),
+                goes_on(2, 2),
+                rests(WITNESS, 2),
+                goes_on(WITNESS, 3),
+                goes_on(2, 3),
+            ],
+        );
     }
 
     #[test]
     fn a_learner_does_not_count_for_the_quorum() {
-        check(3, "4:1 2:1 3:1z 4:1z");
+        check(3, &[goes_on(4, 1), goes_on(2, 1), rests(3, 1), rests(4, 1)]);
     }
 
     #[test]
     fn no_member_rests_while_the_membership_changes() {
-        check(0, "2:1 3:1");
+        check(0, &[goes_on(2, 1), goes_on(3, 1)]);
     }
 
     #[tokio::test(start_paused = true)]

@@ -81,7 +81,7 @@ impl Member {
                 let request = read_transfer(request)?;
 
                 self.context()
-                    .vitals
+                    .raft_metrics
                     .expect(crate::raft_metrics::ElectionCause::Transfer);
 
                 let answer = self
@@ -153,11 +153,11 @@ impl Member {
 
         if !matches!(answer, Err(AppendError::HigherVote(_))) {
             self.hear();
-            self.soundness().hear(agreed.as_ref());
+            self.consistency().hear(agreed.as_ref());
         }
 
         let marks = if is_heartbeat {
-            self.soundness().own_marks()
+            self.consistency().own_marks()
         } else {
             Vec::new()
         };

@@ -42,7 +42,7 @@ impl Member {
             *noted = now.current_term;
 
             self.context()
-                .vitals
+                .raft_metrics
                 .on_leader(self.context().clock.now(), *noted, leader);
         }
     }

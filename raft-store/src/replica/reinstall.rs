@@ -4,6 +4,8 @@
 //! were not part of the comparison. After a crash in between, either the old or the new state is there. An old one is
 //! detected again.
 
+use std::io;
+
 use openraft::rt::WatchReceiver as _;
 use proto::peer as wire;
 
@@ -11,15 +13,32 @@ use super::convert;
 use super::member::Member;
 use super::network::{OTHER_REPLY, SNAPSHOT_WAIT_MAX};
 use super::snapshot::SnapshotContents;
-use super::transport::{PeerRefusal, PeerReply, PeerRequest, SnapshotBody, SnapshotDestination};
+use super::transport::{
+    PeerRefusal, PeerReply, PeerRequest, SnapshotBody, SnapshotDestination, TransportError,
+};
 use super::types::LogId;
+
+/// The reason why the leader's state was not fetched. If several members were asked, it is that of the last one.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum FetchStateError {
+    #[error("there is no other member")]
+    NoOtherMember,
+    #[error(transparent)]
+    Request(TransportError),
+    #[error("{}", OTHER_REPLY)]
+    OtherReply,
+    #[error(transparent)]
+    Install(io::Error),
+    #[error(transparent)]
+    InstallTask(tokio::task::JoinError),
+}
 
 impl Member {
     /// Fetches the leader's state and replaces this member's snapshots with it. Asks every other member, because this
     /// member's engine has stopped and does not know the leader.
-    pub(super) async fn fetch_state(&self) -> Result<SnapshotContents, String> {
+    pub(super) async fn fetch_state(&self) -> Result<SnapshotContents, FetchStateError> {
         let at_least = self.log().purged();
-        let mut reason = "there is no other member".to_owned();
+        let mut last_error = FetchStateError::NoOtherMember;
 
         for other in self.members().iter().filter(|other| other.id != self.id()) {
             let client = self.peers().client(other.id, &other.address);
@@ -36,19 +55,19 @@ impl Member {
                 .await
             {
                 Ok(PeerReply::Fetch(body)) => return self.take_state(body, at_least).await,
-                Ok(_) => OTHER_REPLY.clone_into(&mut reason),
-                Err(error) => reason = error.to_string(),
+                Ok(_) => last_error = FetchStateError::OtherReply,
+                Err(error) => last_error = FetchStateError::Request(error),
             }
         }
 
-        Err(reason)
+        Err(last_error)
     }
 
     async fn take_state(
         &self,
         body: SnapshotBody,
         at_least: Option<LogId>,
-    ) -> Result<SnapshotContents, String> {
+    ) -> Result<SnapshotContents, FetchStateError> {
         let snapshots = self.snapshots().clone();
         let waits = snapshots.waits();
 
@@ -66,12 +85,12 @@ impl Member {
         let taken = if waits {
             tokio::task::spawn_blocking(take)
                 .await
-                .map_err(|error| error.to_string())?
+                .map_err(FetchStateError::InstallTask)?
         } else {
             take()
         };
 
-        taken.map_err(|error| error.to_string())
+        taken.map_err(FetchStateError::Install)
     }
 
     /// Sends a snapshot to a member that has a wrong state. Only the leader does this, because its state is the one
@@ -80,7 +99,7 @@ impl Member {
         &self,
         request: wire::FetchRequest,
     ) -> Result<SnapshotBody, PeerRefusal> {
-        if self.leads().is_none() || !self.soundness().is_sound() {
+        if self.leads().is_none() || !self.consistency().is_sound() {
             return Err(PeerRefusal::NotLeader);
         }
 

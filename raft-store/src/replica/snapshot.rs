@@ -22,6 +22,7 @@ mod verifier;
 
 use std::fs::{self, File};
 use std::io::{self, BufReader, BufWriter, Read, Write};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -41,6 +42,7 @@ use super::memory_snapshot::MemorySnapshot;
 use super::types::{LogId, SnapshotMeta, StoredMembership, TypeConfig};
 use crate::alarm::PanicAlarm;
 use crate::housekeeping::LONG_LOG_BYTES;
+use crate::volume::FILE_MODE;
 
 const MAGIC: &[u8; 8] = b"KNTKSNAP";
 
@@ -51,7 +53,7 @@ pub(crate) const HEAD: usize = MAGIC.len() + 1;
 /// is the same as [`FORMAT_VERSION`].
 const FORMAT_LEVELED: u8 = 2;
 
-/// The extension of an incomplete file.
+/// The extension of a snapshot that is being received. Earlier versions also used it for those that they built.
 const UNFINISHED: &str = "tmp";
 
 /// The size of the reads and writes of a file.
@@ -175,6 +177,8 @@ impl SnapshotStorage {
 
             if path.extension().is_some_and(|extension| extension == UNFINISHED) {
                 fs::remove_file(path)?;
+            } else if path.file_name().is_some_and(durable::is_temporary) {
+                remove_if_abandoned(&path)?;
             }
         }
 
@@ -291,7 +295,7 @@ impl SnapshotStorage {
                     .filter(|path| **path != kept)
                     .try_for_each(fs::remove_file)?;
 
-                return File::open(dir)?.sync_all();
+                return durable::sync_directory(dir);
             }
         }
 
@@ -309,17 +313,15 @@ impl SnapshotStorage {
 
         if let SnapshotBytes::Spooled(spooled) = image {
             // The file is complete and synced, see `IncomingSnapshot`.
-            fs::rename(spooled.path(), &name)?;
-            File::open(dir)?.sync_all()?;
+            durable::rename(spooled.path(), &name)?;
             return Ok(SnapshotBytes::File(name));
         }
 
-        let unfinished = name.with_extension(UNFINISHED);
-        let mut writer = BufWriter::new(File::create(&unfinished)?);
-        io::copy(&mut image.reader()?, &mut writer)?;
-        writer.into_inner()?.sync_all()?;
-        fs::rename(&unfinished, &name)?;
-        File::open(dir)?.sync_all()?;
+        write_file(&name, |writer| {
+            io::copy(&mut image.reader()?, writer)?;
+            Ok(())
+        })?;
+
         Ok(SnapshotBytes::File(name))
     }
 
@@ -349,12 +351,7 @@ impl SnapshotStorage {
             }
             Self::Dir(dir) => {
                 let path = dir.join(file_name(last_applied));
-                let unfinished = path.with_extension(UNFINISHED);
-                let mut writer = BufWriter::with_capacity(BUFFER_BYTES, File::create(&unfinished)?);
-                write(&mut writer)?;
-                writer.into_inner()?.sync_all()?;
-                fs::rename(&unfinished, &path)?;
-                File::open(dir)?.sync_all()?;
+                write_file(&path, write)?;
                 remove_older(dir)?;
                 Ok(SnapshotBytes::File(path))
             }
@@ -369,6 +366,37 @@ impl SnapshotStorage {
             Self::Dir(dir) => Ok(files(dir)?.into_iter().max().map(SnapshotBytes::File)),
         }
     }
+}
+
+fn write_file(path: &Path, write: impl FnOnce(&mut dyn Write) -> io::Result<()>) -> io::Result<()> {
+    durable::write_with(path, FILE_MODE, |file| {
+        let mut writer = BufWriter::with_capacity(BUFFER_BYTES, file);
+        write(&mut writer)?;
+        writer.flush()
+    })
+}
+
+/// Frees the space of a snapshot that a crash has interrupted, without waiting for the next snapshot.
+///
+/// The store opens its directory again after a failure, while the previous engine may still write a snapshot. That writer holds
+/// a lock on its file. If the file were removed, another writer could take its name, and the first would rename the wrong file.
+fn remove_if_abandoned(path: &Path) -> io::Result<()> {
+    let Ok(file) = File::options().write(true).open(path) else {
+        return Ok(());
+    };
+
+    if file.try_lock().is_err() {
+        return Ok(());
+    }
+
+    // The writer may have renamed the file before it released the lock.
+    let locked = file.metadata()?;
+
+    if fs::metadata(path).is_ok_and(|named| named.ino() == locked.ino()) {
+        fs::remove_file(path)?;
+    }
+
+    Ok(())
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

@@ -86,14 +86,14 @@ struct EngineFactory {
     peering: Option<Arc<PeerConfig>>,
     core: Arc<Mutex<AppliedState>>,
     arrivals: Arc<Mutex<RequestDeduplicator>>,
-    soundness: Arc<ConsistencyCheck>,
+    consistency: Arc<ConsistencyCheck>,
     log_held_bytes_max: usize,
     /// The runtime of the engine, and whether it belongs to the store.
     runtime: Handle,
     has_own_thread: bool,
     alarm: PanicAlarm,
-    vitals: Arc<RaftMetrics>,
-    seams: Env,
+    raft_metrics: Arc<RaftMetrics>,
+    env: Env,
     /// Whether this member is the leader and a membership change is incomplete.
     half_changed: watch::Sender<bool>,
 }
@@ -114,15 +114,15 @@ impl Replica {
         peering: Option<Arc<PeerConfig>>,
         log_held_bytes_max: usize,
         has_own_thread: bool,
-        seams: &Env,
+        env: &Env,
         alarm: PanicAlarm,
     ) -> Result<(Self, BackgroundTasks, Arc<PublishedState>), OpenError> {
-        let machine = StateMachine::new(StoreState::default(), seams.hash_seed);
+        let machine = StateMachine::new(StoreState::default(), env.hash_seed);
         let shared = machine.shared().clone();
-        let soundness = Arc::new(ConsistencyCheck::new(id.0));
-        let core = AppliedState::new(machine, soundness.clone());
+        let consistency = Arc::new(ConsistencyCheck::new(id.0));
+        let core = AppliedState::new(machine, consistency.clone());
         let arrivals = Arc::default();
-        let seams = seams.clone();
+        let env = env.clone();
         let half_changed = watch::Sender::new(false);
 
         let factory = Arc::new(EngineFactory {
@@ -131,18 +131,18 @@ impl Replica {
             peering,
             core,
             arrivals,
-            soundness,
+            consistency,
             log_held_bytes_max,
             runtime: Handle::current(),
             has_own_thread,
             alarm,
-            vitals: Arc::default(),
-            seams,
+            raft_metrics: Arc::default(),
+            env,
             half_changed,
         });
 
         let running = Arc::new(ArcSwap::from_pointee(factory.member().await?));
-        let (forwarder, forwarding) = ProposalForwarder::new(factory.seams.random.next());
+        let (forwarder, forwarding) = ProposalForwarder::new(factory.env.random.next());
         let (gate, reading) = ReadGate::new();
         let (submitter, batcher) = ProposalSubmitter::new();
 
@@ -258,8 +258,8 @@ impl Replica {
         tokio::time::sleep(TAKEOVER_WAIT).await;
     }
 
-    pub(crate) fn vitals(&self) -> &RaftMetrics {
-        &self.factory.vitals
+    pub(crate) fn raft_metrics(&self) -> &RaftMetrics {
+        &self.factory.raft_metrics
     }
 
     pub(crate) fn progress(&self) -> RaftProgress {
@@ -342,7 +342,7 @@ impl Replica {
 
     /// Whether the state has not been found to differ from that of the majority.
     pub(crate) fn is_sound(&self) -> bool {
-        self.factory.soundness.is_sound()
+        self.factory.consistency.is_sound()
     }
 
     /// Whether the engine runs.
@@ -585,7 +585,7 @@ impl Replica {
             let cause = tokio::select! {
                 biased;
                 cause = member.follow(changed) => RestartCause::Engine(cause),
-                () = self.factory.soundness.found_wrong() => RestartCause::Wrong,
+                () = self.factory.consistency.found_wrong() => RestartCause::Wrong,
             };
 
             publish(&leadership, None);
@@ -595,7 +595,7 @@ impl Replica {
                 RestartCause::Engine(Fatal::Panicked) => return self.factory.alarm.raise("replication"),
                 RestartCause::Engine(Fatal::StorageError(error)) => {
                     tracing::error!(%error, "disk failed, refusing writes until it recovers");
-                    self.factory.vitals.on_disk_failure(error.to_string());
+                    self.factory.raft_metrics.on_disk_failure(error.to_string());
                 }
                 RestartCause::Wrong => self.factory.core().disown(),
             }
@@ -608,12 +608,12 @@ impl Replica {
 
             drop(member);
             self.running.store(Arc::new(self.factory.again().await));
-            self.factory.vitals.on_reopened();
+            self.factory.raft_metrics.on_reopened();
 
             match cause {
                 RestartCause::Engine(_) => tracing::info!("disk recovered, accepting writes"),
                 RestartCause::Wrong => {
-                    self.factory.soundness.restored();
+                    self.factory.consistency.restored();
                     tracing::info!("wrong state replaced with that of the leader, accepting requests");
                 }
             }
@@ -624,18 +624,18 @@ impl Replica {
 impl EngineFactory {
     async fn member(&self) -> Result<Member, OpenError> {
         let medium = (self.opener)().await.map_err(OpenError::from)?;
-        let seed = self.seams.random.next();
-        let peers = PeerClientFactory::new(self.id, self.peering.clone(), self.soundness.clone());
+        let seed = self.env.random.next();
+        let peers = PeerClientFactory::new(self.id, self.peering.clone(), self.consistency.clone());
 
         let context = EngineContext {
             core: self.core.clone(),
             arrivals: self.arrivals.clone(),
-            soundness: self.soundness.clone(),
+            consistency: self.consistency.clone(),
             log_held_bytes_max: self.log_held_bytes_max,
             has_own_thread: self.has_own_thread,
             alarm: self.alarm.clone(),
-            vitals: self.vitals.clone(),
-            clock: self.seams.clock.clone(),
+            raft_metrics: self.raft_metrics.clone(),
+            clock: self.env.clock.clone(),
         };
 
         Member::start(medium, self.id, peers, context, seed).await

@@ -12,6 +12,20 @@ use proto::store as stored;
 use super::transport::PeerRequest;
 use super::types::{Membership, RaftNode};
 
+/// The reason why a change would leave more witnesses than servers among the voters.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub(super) enum WitnessRuleError {
+    #[error("the cluster would have more witnesses than servers; first add a server, or remove a witness")]
+    TooManyWitnesses,
+    #[error("server {id} is the last server, and a witness cannot run a cluster; first add another server")]
+    LastServer { id: u64 },
+    #[error(
+        "without server {id} the cluster would have more witnesses than servers; first add another server, or \
+         remove a witness"
+    )]
+    TooFewServers { id: u64 },
+}
+
 /// The request of a newcomer to become a member. A witness is named in a field of its own, so that a leader of an older version
 /// refuses the request instead of admitting a server.
 pub fn admission(envelope: wire::Envelope, newcomer: stored::Member) -> PeerRequest {
@@ -33,8 +47,11 @@ pub(super) fn role(is_witness: bool) -> &'static str {
     if is_witness { "witness" } else { "server" }
 }
 
-/// Checks that a change leaves at least as many servers as witnesses among the voters. The error is the reason for the user.
-pub(super) fn check_change(now: &Membership, change: &ChangeMembers<u64, RaftNode>) -> Result<(), String> {
+/// Checks that a change leaves at least as many servers as witnesses among the voters.
+pub(super) fn check_change(
+    now: &Membership,
+    change: &ChangeMembers<u64, RaftNode>,
+) -> Result<(), WitnessRuleError> {
     match change {
         ChangeMembers::AddVoterIds(ids) => {
             let voters = next_voters(now);
@@ -52,39 +69,29 @@ pub(super) fn check_change(now: &Membership, change: &ChangeMembers<u64, RaftNod
 }
 
 /// Checks that one more witness may vote.
-pub(super) fn check_room(now: &Membership) -> Result<(), String> {
+pub(super) fn check_room(now: &Membership) -> Result<(), WitnessRuleError> {
     let (servers, witnesses) = counts(now);
 
     if witnesses < servers {
         return Ok(());
     }
 
-    let reason =
-        "the cluster would have more witnesses than servers; first add a server, or remove a witness";
-
-    Err(reason.to_owned())
+    Err(WitnessRuleError::TooManyWitnesses)
 }
 
 /// Checks that the witnesses do not need this member.
-pub(super) fn check_removal(now: &Membership, id: u64) -> Result<(), String> {
+pub(super) fn check_removal(now: &Membership, id: u64) -> Result<(), WitnessRuleError> {
     let (servers, witnesses) = counts(now);
 
     if witnesses < servers || is_witness(now, id) || !next_voters(now).contains(&id) {
         return Ok(());
     }
 
-    let reason = if servers == 1 {
-        format!(
-            "server {id} is the last server, and a witness cannot run a cluster; first add another server"
-        )
+    if servers == 1 {
+        Err(WitnessRuleError::LastServer { id })
     } else {
-        format!(
-            "without server {id} the cluster would have more witnesses than servers; first add another server, or \
-             remove a witness"
-        )
-    };
-
-    Err(reason)
+        Err(WitnessRuleError::TooFewServers { id })
+    }
 }
 
 /// The voters after the change that is in progress.
@@ -109,14 +116,8 @@ mod tests {
 
     use super::*;
 
-    /// Members 1 to 5 are servers, and 7 to 9 witnesses. `12 1` is a change from the voters 1 and 2 to the voter 1.
-    fn membership(voters: &str) -> Membership {
-        let ids = |set: &str| {
-            set.bytes()
-                .map(|digit| u64::from(digit - b'0'))
-                .collect::<BTreeSet<u64>>()
-        };
-
+    /// Members 1 to 5 are servers, and 7 to 9 witnesses. Two sets of voters are a change from the first to the second.
+    fn membership(voter_sets: &[&[u64]]) -> Membership {
         let peers: BTreeMap<u64, RaftNode> = (1..=9)
             .map(|id| {
                 (
@@ -129,7 +130,12 @@ mod tests {
             })
             .collect();
 
-        Membership::new(voters.split(' ').map(ids).collect(), peers).expect("voters that are members")
+        let voter_sets = voter_sets
+            .iter()
+            .map(|voters| voters.iter().copied().collect())
+            .collect();
+
+        Membership::new(voter_sets, peers).expect("voters that are members")
     }
 
     #[test]
@@ -137,28 +143,29 @@ mod tests {
         let add = |id: u64| ChangeMembers::AddVoterIds([id].into());
         let remove = |id: u64| ChangeMembers::RemoveVoters([id].into());
 
-        for (voters, change, refusal) in [
-            ("1", add(7), ""),
-            ("127", add(8), ""),
-            ("17", add(2), ""),
-            ("17", add(7), ""),
-            ("17", add(8), "more witnesses than servers"),
-            ("127", remove(2), ""),
-            ("17", remove(7), ""),
-            ("17", remove(1), "the last server"),
-            ("1278", remove(1), "more witnesses than servers"),
-            ("127 17", remove(1), "the last server"),
-            ("127 17", remove(2), ""),
-            ("127 17", add(8), "more witnesses than servers"),
-        ] {
-            let found = check_change(&membership(voters), &change)
-                .err()
-                .unwrap_or_default();
+        let too_many_witnesses = Err(WitnessRuleError::TooManyWitnesses);
+        let last_server = Err(WitnessRuleError::LastServer { id: 1 });
+        let too_few_servers = Err(WitnessRuleError::TooFewServers { id: 1 });
 
-            assert!(
-                found.contains(refusal) && found.is_empty() == refusal.is_empty(),
-                "{voters} {change:?}: {found}"
-            );
-        }
+        let check = |voter_sets: &[&[u64]], change, expected| {
+            let found = check_change(&membership(voter_sets), &change);
+            assert_eq!(found, expected, "{voter_sets:?} {change:?}");
+        };
+
+        check(&[&[1]], add(7), Ok(()));
+        check(&[&[1, 2, 7]], add(8), Ok(()));
+        check(&[&[1, 7]], add(2), Ok(()));
+        check(&[&[1, 7]], add(7), Ok(()));
+        check(&[&[1, 7]], add(8), too_many_witnesses);
+
+        check(&[&[1, 2, 7]], remove(2), Ok(()));
+        check(&[&[1, 7]], remove(7), Ok(()));
+        check(&[&[1, 7]], remove(1), last_server);
+        check(&[&[1, 2, 7, 8]], remove(1), too_few_servers);
+
+        let while_removing_2: &[&[u64]] = &[&[1, 2, 7], &[1, 7]];
+        check(while_removing_2, remove(1), last_server);
+        check(while_removing_2, remove(2), Ok(()));
+        check(while_removing_2, add(8), too_many_witnesses);
     }
 }

@@ -74,12 +74,12 @@ async fn a_compaction_for_age_shares_the_next_sync_or_takes_its_own() {
     let snapshot = computer.memory_snapshot.clone();
     let medium = move || Ok(RaftStorage::new(Box::new(FaultyBackend::open(&disk)), &snapshot));
 
-    let seams = Env {
+    let env = Env {
         clock: std::sync::Arc::new(VirtualClock(Instant::now())),
         ..Env::seeded(1)
     };
 
-    let store = Store::open_on(medium, StoreOptions::in_memory(), seams)
+    let store = Store::open_on(medium, StoreOptions::in_memory(), env)
         .await
         .unwrap();
 

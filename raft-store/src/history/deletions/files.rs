@@ -19,6 +19,7 @@ use super::shares::{DeletionGroup, DeletionShares, group};
 use super::table::{DeletionBlock, DeletionTable, name_hash};
 use crate::history::generation::{RevisionTime, compress, decompress};
 use crate::history::record::{HistoryRecord, StorableChange as _, damaged};
+use crate::volume::FILE_MODE;
 
 const TABLE: &str = "table";
 /// A block ends with the change that exceeds this size before compression.
@@ -304,26 +305,30 @@ impl DeletionsDraft {
         }
 
         self.reclaim()?;
-        self.data.sync_data()?;
-        let unfinished = self.folder.join("table.new");
-        let mut file = File::create(&unfinished)?;
-        file.write_all(&self.table.encode())?;
-        file.sync_all()?;
-        fs::rename(unfinished, self.folder.join(TABLE))?;
 
-        for folder in self.folder.ancestors().take(2) {
-            File::open(folder)?.sync_all()?;
+        if cfg!(debug_assertions) {
+            self.table.check();
         }
 
+        // The table must not name blocks that a power cut can lose.
+        self.data.sync_data()?;
+        durable::write(&self.folder.join(TABLE), FILE_MODE, self.table.encode())?;
+
+        // The folder itself may be new.
+        durable::sync_directory(durable::directory_of(&self.folder))?;
+
+        // Only one draft exists at a time, so all other files are earlier data files, or were left by a crash.
         let current = [
             self.folder.join(TABLE),
             data_path(&self.folder, self.table.number),
         ];
 
         for file in fs::read_dir(&self.folder)? {
-            Some(file?.path())
-                .filter(|path| !current.contains(path))
-                .map_or(Ok(()), fs::remove_file)?;
+            let path = file?.path();
+
+            if !current.contains(&path) {
+                fs::remove_file(path)?;
+            }
         }
 
         Ok(KeptDeletions::new(self.data, self.table))

@@ -107,6 +107,23 @@ impl DeletionTable {
         });
     }
 
+    /// Asserts that the blocks fill the data file exactly, as they do after a commit, and that their names can be searched.
+    pub(super) fn check(&self) {
+        let mut blocks: Vec<_> = self.blocks.0.values().flat_map(|share| &share.items).collect();
+        blocks.sort_unstable_by_key(|block| block.offset);
+
+        let mut end = 0;
+
+        for block in blocks {
+            assert_eq!(block.offset, end, "the blocks have no gaps and do not overlap");
+            assert!(block.names.is_sorted(), "the names of a block are in order");
+
+            end += u64::from(block.length);
+        }
+
+        assert_eq!(self.length, end, "the data file ends with the last block");
+    }
+
     pub(super) fn encode(&self) -> Vec<u8> {
         fn numbers(out: &mut Vec<u8>, numbers: &[u64]) {
             numbers.iter().for_each(|number| encode_varint(*number, out));
@@ -227,5 +244,24 @@ impl TableCursor<'_> {
             last,
             names,
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    #[should_panic(expected = "the data file ends with the last block")]
+    fn the_check_finds_data_without_a_block() {
+        let table = DeletionTable {
+            number: 0,
+            length: 1,
+            from: Revision::ZERO,
+            until: RevisionTime::default(),
+            blocks: DeletionShares::default(),
+        };
+
+        table.check();
     }
 }

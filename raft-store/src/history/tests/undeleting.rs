@@ -42,7 +42,7 @@ fn selected(view: &View, scope: HistoryScope<'_>) -> Vec<Arc<Entry>> {
 
 impl Rig {
     fn undeleting(&self) -> HistoryReader {
-        let mut reader = self.past.reader();
+        let mut reader = self.history.reader();
         reader.include_deletions().unwrap();
         reader
     }
@@ -60,11 +60,11 @@ impl Rig {
                 self.commit(vec![delete("configmaps", "eve", name)]);
             }
 
-            self.past.write();
+            self.history.write();
             self.compact();
-            assert!(self.past.bytes() <= self.retention.bytes);
+            assert!(self.history.bytes() <= self.retention.bytes);
 
-            if self.past.oldest().revision > present && round >= 12 {
+            if self.history.oldest().revision > present && round >= 12 {
                 return;
             }
         }
@@ -143,7 +143,7 @@ fn a_flood_displaces_only_its_own_deletions_and_the_others_go_with_their_age() {
     );
 
     assert!(
-        rig.past
+        rig.history
             .reader()
             .view_at(&[within("secrets", "ann")], Revision(4))
             .unwrap()
@@ -182,15 +182,15 @@ fn a_flood_displaces_only_its_own_deletions_and_the_others_go_with_their_age() {
         assert_eq!(undeleted(&rig).is_some(), is_kept, "{days}");
     }
 
-    rig.past.retain(HistoryRetention { bytes: 0, ..SMALL });
-    rig.past.write();
+    rig.history.retain(HistoryRetention { bytes: 0, ..SMALL });
+    rig.history.write();
     assert!(!rig.folder().exists());
 }
 
 #[test]
 fn a_burst_that_the_disk_is_too_slow_for_keeps_the_deletions_of_others() {
     let mut rig = after_a_deletion(AMPLE);
-    rig.past.write();
+    rig.history.write();
     rig.commit(vec![put("secrets", "bob", "c", "unwritten")]);
     rig.commit(vec![delete("secrets", "bob", "c")]);
 
@@ -207,22 +207,22 @@ fn a_burst_that_the_disk_is_too_slow_for_keeps_the_deletions_of_others() {
             ..large.clone()
         })]);
 
-        rig.past.oldest();
+        rig.history.oldest();
     }
 
     rig.commit(keys.into_iter().map(WriteOperation::Delete).collect());
     rig.compact();
-    assert_eq!(rig.past.oldest().revision, rig.machine.state().revision());
+    assert_eq!(rig.history.oldest().revision, rig.machine.state().revision());
 
     let refusal = rig
-        .past
+        .history
         .reader()
         .include_deletions()
         .err()
         .map(|error| error.kind());
 
     assert_eq!(refusal, Some(io::ErrorKind::WouldBlock));
-    rig.past.write();
+    rig.history.write();
 
     for _ in 0..2 {
         assert_eq!(undeleted(&rig).unwrap(), "a two, b two");
@@ -265,7 +265,7 @@ fn damaged_deletions_and_those_before_a_gap_are_given_up() {
     rig.compact();
     rig.machine.replace(rig.machine.state().clone());
     assert_eq!(undeleted(&rig), None);
-    rig.past.write();
+    rig.history.write();
     assert!(!rig.folder().exists());
 }
 
@@ -310,7 +310,7 @@ fn an_older_view_is_exact_or_refused_and_a_modest_namespace_can_undelete() {
             match pick(30) {
                 0 => rig.restart(),
                 1..3 => {
-                    rig.past.write();
+                    rig.history.write();
                     rig.compact();
                 }
                 _ => {}

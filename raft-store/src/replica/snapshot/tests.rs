@@ -189,3 +189,20 @@ fn many_objects_are_read_in_order_and_only_if_complete() -> io::Result<()> {
     assert!(read(&bytes, u64::MAX).is_err());
     Ok(())
 }
+
+#[test]
+fn opening_removes_an_interrupted_snapshot_but_not_one_that_is_being_written() {
+    let dir = tempfile::tempdir().expect("a writable temporary directory");
+    let abandoned = dir.path().join(".kontiki-unfinished-1");
+    let snapshot = dir.path().join("1.snapshot");
+    std::fs::write(&abandoned, "half").expect("writable");
+
+    super::write_file(&snapshot, |writer| {
+        super::SnapshotStorage::in_dir(dir.path())?;
+        writer.write_all(b"whole")
+    })
+    .expect("its file is not removed");
+
+    assert!(!abandoned.exists());
+    assert_eq!(std::fs::read(snapshot).expect("readable"), b"whole");
+}

@@ -47,7 +47,7 @@ impl Replica {
             return false;
         }
 
-        self.factory.vitals.expect(ElectionCause::Transfer);
+        self.factory.raft_metrics.expect(ElectionCause::Transfer);
 
         self.uncancellable(async move { member.hand_over(HANDOVER_MAX).await })
             .await

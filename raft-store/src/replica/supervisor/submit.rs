@@ -351,7 +351,7 @@ impl Submission {
     fn finish(self, replica: Option<&Replica>, written: Result<(), ProposeError>) {
         replica
             .iter()
-            .for_each(|replica| replica.vitals().replicate.observe(self.began.elapsed()));
+            .for_each(|replica| replica.raft_metrics().replicate.observe(self.began.elapsed()));
 
         // The caller may have been cancelled.
         let _ = self.answer.send(written);
