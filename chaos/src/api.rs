@@ -60,6 +60,11 @@ impl SimStore {
         )
     }
 
+    /// Asserts the invariants of the state. That reads every object and change, so a run does it only at its end.
+    pub fn check(&self) {
+        self.store.frozen().check();
+    }
+
     /// The members that the store knows.
     pub fn members(&self) -> Vec<MemberInfo> {
         self.store.members()

@@ -226,7 +226,7 @@ impl SimComputer {
         setup: &MemberSetup,
         power: &CancellationToken,
     ) -> Result<Store, OpenError> {
-        let seams = self.seams("seams", start);
+        let env = self.env("seams", start);
 
         let peering = (self.plan.members > 1).then(|| PeerConfig {
             cluster: CLUSTER.into(),
@@ -252,7 +252,7 @@ impl SimComputer {
         Store::open_on(
             move || Ok(RaftStorage::new(disk.open(&power)?, &snapshot)),
             options,
-            seams,
+            env,
         )
         .await
     }
@@ -330,7 +330,7 @@ impl SimComputer {
     }
 
     /// The clock of this computer, and random numbers for one start of one program.
-    pub fn seams(&self, program: &str, start: u64) -> Env {
+    pub fn env(&self, program: &str, start: u64) -> Env {
         let seed = self.seed.named(program, start);
         let hash_seed = HashSeed(seed.clone().draw());
         let random = Mutex::new(seed.named("random", 0));

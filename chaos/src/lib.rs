@@ -1,12 +1,15 @@
 //! A simulator that runs the store with faults, on one thread and from one seed, and checks its guarantees.
 //!
-//! A run is a pure function of its seed. The seed determines a [`plan`]. Each [`computer`] of a [`cluster`] runs the
-//! real store on a faulty [`disk`] and reaches the others through a faulty [`network`]. Clients and watchers use the
-//! stores through [`api`] while the [`nemesis`] injects faults. Before that, some runs with a [`witness`] lose a server. All events go into the [`trace`], which is the only
-//! input of [`check`]. The [`tally`] counts the events.
+//! A run is a pure function of its seed. Start with [`sim`], which goes through these steps:
 //!
-//! `plane` runs the whole control plane on these computers. `commands` has the commands for it and for the crate `suite`,
-//! which tests real clusters.
+//! 1. The [`seed`] determines a [`plan`].
+//! 2. Each [`computer`] of a [`cluster`] runs the real store on a faulty [`disk`], and reaches the others through a faulty
+//!    [`network`]. Some runs with a [`witness`] lose a server before the other faults begin.
+//! 3. Each [`client`] and [`watcher`] uses the stores through [`api`], while the [`nemesis`] injects faults.
+//! 4. All events go into the [`trace`], which is the only input of [`check`]. The [`tally`] counts them.
+//!
+//! [`bugs`] and [`forgery`] test the checks themselves. [`control_plane`] runs the whole control plane on the same computers.
+//! [`commands`] has the commands for it and for the crate `suite`, which tests real clusters.
 //!
 //! Invariants: the checks share no code with the store. No simulation uses a clock, the randomness of the operating
 //! system or a second thread.

@@ -45,10 +45,12 @@ pub async fn storm(cluster: &SimCluster, plan: &SimPlan, recorder: &TraceRecorde
     recorder.record(TraceEvent::Calm);
 }
 
-/// Records the state of every member.
+/// Checks and records the state of every member.
 pub fn record_states(cluster: &SimCluster, recorder: &TraceRecorder) {
     for computer in cluster.computers() {
         if let Some(api) = computer.running() {
+            api.check();
+
             let computer = computer.number();
             let (revision, oldest, hash) = api.state();
 
