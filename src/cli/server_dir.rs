@@ -36,9 +36,7 @@ pub(super) fn create_server_dir(
 
     fill(&unfinished)?;
 
-    fs::rename(&unfinished, &dir)
-        .and_then(|()| File::open(parent)?.sync_all())
-        .map_err(failed)
+    durable::rename(&unfinished, &dir).map_err(failed)
 }
 
 /// Creates and locks an empty directory, without what an interrupted attempt has left. Returns `None` if another process uses it.

@@ -131,11 +131,12 @@ impl GuardedDirectory {
             machine::give(&directory.join(&mark));
 
             // A record whose mark is lost in a power cut would stop the next start.
-            directory
-                .ancestors()
-                .take(2)
-                .filter_map(|folder| File::open(folder).ok())
-                .try_for_each(|folder| folder.sync_all())?;
+            for folder in directory.ancestors().take(2) {
+                // A user may lack the permission to open the parent.
+                if File::open(folder).is_ok() {
+                    durable::sync_directory(folder)?;
+                }
+            }
         }
 
         let mount = match &before {

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use nodeagent::runtime::report::PLUGINS;
 
-use crate::files::replace;
+use crate::files::replace_program;
 
 /// The version of CNI in the configuration of the built-in network.
 const VERSION: &str = "0.4.0";
@@ -95,7 +95,7 @@ pub(crate) fn complete(folder: &Path, standard: &Path, record: &Path) -> io::Res
         let mut file = std::fs::File::options().create(true).append(true).open(record)?;
         writeln!(file, "{wanted}").and_then(|()| file.sync_all())?;
 
-        replace(&to, 0o755, |path| {
+        replace_program(&to, |path| {
             std::fs::copy(&from, path)?;
             std::fs::File::open(path)?.set_modified(original.modified()?)
         })?;
@@ -190,7 +190,7 @@ mod tests {
         let [folder, standard, record] = ["cni/bin", "standard", "record"].map(|name| root.path().join(name));
 
         let put = |path: PathBuf, text: &str| {
-            replace(&path, 0o755, |path| std::fs::write(path, text)).expect("written");
+            replace_program(&path, |path| std::fs::write(path, text)).expect("written");
         };
 
         let names = ["bridge", "istio-cni", "loopback", "portmap"];

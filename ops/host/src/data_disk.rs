@@ -146,7 +146,7 @@ fn refresh_drop_in(folder: &Path) {
         return;
     }
 
-    let written = replace(Path::new(DROP_IN), 0o600, |path| std::fs::write(path, &text));
+    let written = replace(Path::new(DROP_IN), durable::PRIVATE, &text);
     let reload = |()| shell::run("systemctl daemon-reload").map_err(|failure| failure.summary());
 
     if let Err(error) = written.map_err(|error| error.to_string()).and_then(reload) {

@@ -1,8 +1,9 @@
 //! The files of an installation, and how they are replaced.
 
-use std::fs::Permissions;
-use std::os::unix::fs::PermissionsExt as _;
-use std::path::Path;
+use std::fs::{self, File, Permissions};
+use std::io::{self, Write as _};
+use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
+use std::path::{Path, PathBuf};
 
 pub(crate) const SETTINGS: &str = "/etc/kontiki";
 pub(crate) const CONFIG: &str = "/etc/kontiki/config.yaml";
@@ -12,30 +13,45 @@ pub(crate) const BINARY: &str = "/usr/local/bin/kontiki";
 /// The programs that `kontiki upgrade apply` keeps on a host.
 pub const UPGRADE_DIR: &str = "/usr/local/lib/kontiki-upgrade";
 
-/// Writes a file beside its place and renames it, so that a running program can be replaced.
-pub(crate) fn replace(
-    path: &Path,
-    mode: u32,
-    write: impl FnOnce(&Path) -> std::io::Result<()>,
-) -> std::io::Result<()> {
-    let folder = path.parent().unwrap_or(Path::new("/"));
-    std::fs::create_dir_all(folder)?;
+const PROGRAM_MODE: u32 = 0o755;
 
-    let next = folder.join(format!(
-        ".{}.next",
-        path.file_name().unwrap_or_default().to_string_lossy()
-    ));
+/// Creates or replaces a file and its parents. It gets exactly this mode, whatever the umask is.
+pub(crate) fn replace(path: &Path, mode: u32, text: &str) -> io::Result<()> {
+    fs::create_dir_all(durable::directory_of(path))?;
 
-    let _ = std::fs::remove_file(&next);
+    // Earlier versions used this name for all files, and one that a crash has left may contain a token.
+    let _ = fs::remove_file(staging_path(path));
 
-    // Created with its mode, so that a token is never readable by others.
-    std::os::unix::fs::OpenOptionsExt::mode(std::fs::OpenOptions::new().write(true).create_new(true), mode)
-        .open(&next)?;
+    durable::write_with(path, mode, |file| {
+        file.write_all(text.as_bytes())?;
+        file.set_permissions(Permissions::from_mode(mode))
+    })
+}
 
-    write(&next)?;
-    std::fs::set_permissions(&next, Permissions::from_mode(mode))?;
+/// Creates or replaces a program, which may be running. `write` fills the file at the path that it is given.
+///
+/// [`durable::write`] does not fit: it keeps the file open for writing after the rename, and the kernel refuses to execute
+/// such a file.
+pub(crate) fn replace_program(path: &Path, write: impl FnOnce(&Path) -> io::Result<()>) -> io::Result<()> {
+    fs::create_dir_all(durable::directory_of(path))?;
+
+    let staged = staging_path(path);
+    let _ = fs::remove_file(&staged);
+    File::options()
+        .write(true)
+        .create_new(true)
+        .mode(PROGRAM_MODE)
+        .open(&staged)?;
+
+    write(&staged)?;
+    fs::set_permissions(&staged, Permissions::from_mode(PROGRAM_MODE))?;
 
     // Otherwise a power cut can leave an empty file in the place of the program.
-    std::fs::File::open(&next)?.sync_all()?;
-    std::fs::rename(next, path)
+    File::open(&staged)?.sync_all()?;
+    durable::rename(&staged, path)
+}
+
+fn staging_path(path: &Path) -> PathBuf {
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    path.with_file_name(format!(".{name}.next"))
 }

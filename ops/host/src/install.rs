@@ -24,7 +24,7 @@ use kontiki_cluster::{witness, worker};
 
 use crate::check::IntendedUse;
 use crate::data_disk::{self, DROP_IN};
-use crate::files::{BINARY, CONFIG, TOKEN, UNIT, replace};
+use crate::files::{BINARY, CONFIG, TOKEN, UNIT, replace, replace_program};
 use crate::finding::HostCheckResult;
 use crate::own_runtime::{self, RuntimeChoice};
 use crate::role::ServiceRole;
@@ -151,7 +151,7 @@ impl Installation {
 
         for file in &self.files {
             let step = format!("cannot write {}", file.path.display());
-            replace(&file.path, file.mode, |path| std::fs::write(path, &file.text)).step(&step)?;
+            replace(&file.path, file.mode, &file.text).step(&step)?;
 
             progress
                 .step("")
@@ -163,7 +163,7 @@ impl Installation {
 
             if std::fs::canonicalize(binary).ok() != std::fs::canonicalize(&own).ok() {
                 let step = format!("cannot write {}", binary.display());
-                replace(binary, 0o755, |path| std::fs::copy(&own, path).map(drop)).step(&step)?;
+                replace_program(binary, |path| std::fs::copy(&own, path).map(drop)).step(&step)?;
                 progress.step("").done(&format!("{} written", binary.display()));
             }
         }

@@ -199,7 +199,7 @@ fn apply(has_own_network: bool) -> Result<(), Failure> {
 
     if std::fs::read_to_string(CONFIG).ok().as_ref() != Some(&text) {
         std::fs::write(OUTDATED, "")
-            .and_then(|()| replace(Path::new(CONFIG), 0o600, |path| std::fs::write(path, &text)))
+            .and_then(|()| replace(Path::new(CONFIG), durable::PRIVATE, &text))
             .step(&format!("cannot write {CONFIG}"))?;
     }
 

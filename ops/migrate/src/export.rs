@@ -225,11 +225,9 @@ fn read_back(path: &Path, objects: usize) -> io::Result<snapshot::EtcdSnapshot> 
 
 /// The user may remove the server as soon as the command has ended.
 fn rename_durably(unfinished: &Path, to: &Path) -> io::Result<()> {
-    let sync = |dir: &Path| File::open(dir)?.sync_all();
-    sync(&unfinished.join("pki"))?;
-    sync(unfinished)?;
-    std::fs::rename(unfinished, to)?;
-    sync(&to.join(".."))
+    durable::sync_directory(&unfinished.join("pki"))?;
+    durable::sync_directory(unfinished)?;
+    durable::rename(unfinished, to)
 }
 
 fn write_snapshot(

@@ -191,11 +191,9 @@ impl ImportedCluster {
         let unfinished = parent.join("server.importing");
 
         // What an interrupted attempt has left.
-        unfinished
-            .exists()
-            .then(|| std::fs::remove_dir_all(&unfinished))
-            .transpose()
-            .map_err(failed)?;
+        if unfinished.exists() {
+            std::fs::remove_dir_all(&unfinished).map_err(failed)?;
+        }
 
         DirBuilder::new()
             .mode(0o700)
@@ -207,11 +205,10 @@ impl ImportedCluster {
             let _ = std::fs::remove_dir_all(&unfinished);
         })?;
 
-        std::fs::rename(&unfinished, parent.join("server"))
-            .and_then(|()| lock.sync_all())
-            .map_err(failed)?;
+        durable::rename(&unfinished, &parent.join("server")).map_err(failed)?;
+        command::disk_identity::consent(parent)?;
 
-        command::disk_identity::consent(parent).map(|()| revision)
+        Ok(revision)
     }
 
     fn fill(self, dir: &Path, failed: &dyn Fn(io::Error) -> Failure) -> Result<u64, Failure> {
@@ -235,10 +232,8 @@ impl ImportedCluster {
             .fix("see the messages of the kernel with `dmesg`, and repeat the command"));
         }
 
-        [&*dir.join("pki"), dir]
-            .into_iter()
-            .try_for_each(|dir| File::open(dir)?.sync_all())
-            .map_err(failed)?;
+        durable::sync_directory(&dir.join("pki")).map_err(failed)?;
+        durable::sync_directory(dir).map_err(failed)?;
 
         Ok(revision.0)
     }

@@ -77,7 +77,8 @@ fn script(program: &Path) -> Vec<u8> {
     .concat()
 }
 
-/// Creates or replaces a program at once, because another test may start it now.
+/// Creates or replaces a program at once, because another test may start it now. It must be closed before the rename,
+/// or the kernel refuses to execute it. The folder is a cache that each call fills again, so nothing is synced.
 fn replace(
     folder: &Path,
     name: &str,

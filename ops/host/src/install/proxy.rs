@@ -72,8 +72,7 @@ fn restart_with(exceptions: &str) -> Result<(), Failure> {
         return Ok(());
     }
 
-    replace(Path::new(OF_RUNTIME), 0o600, |path| std::fs::write(path, &wanted))
-        .step(&format!("cannot write {OF_RUNTIME}"))?;
+    replace(Path::new(OF_RUNTIME), durable::PRIVATE, &wanted).step(&format!("cannot write {OF_RUNTIME}"))?;
 
     shell::run(&format!("systemctl restart {}", own_runtime::SERVICE)).map(drop)
 }
