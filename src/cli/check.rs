@@ -154,8 +154,6 @@ impl CheckArgs {
             Ok(super::settings::stored(&api).await?.1["data"]["extend-token-expiration"] != "false")
         });
 
-        let extends_tokens = extends_tokens.map_err(|failure| failure.summary());
-
         let answers = CisTarget {
             role: *role,
             has_node: *has_node,

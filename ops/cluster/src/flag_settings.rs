@@ -89,7 +89,7 @@ impl FlagSettings {
                 write_private(&path, &format!("{}\n", json!(given)))
             }),
             // Without this server, the other one could not even run the command that the error names.
-            Err(why) if store.members().len() == 2 => {
+            Err(SettingsRefused(why)) if store.members().len() == 2 => {
                 tracing::error!(
                     why,
                     "the cluster refuses the settings in the flags of this server, they have no effect"
@@ -107,7 +107,16 @@ impl FlagSettings {
     }
 }
 
-async fn change(api: &ApiServer, given: &SettingValues, before: &SettingValues) -> Result<(), String> {
+/// The message with which the API has refused the settings. It is written for the user.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct SettingsRefused(String);
+
+async fn change(
+    api: &ApiServer,
+    given: &SettingValues,
+    before: &SettingValues,
+) -> Result<(), SettingsRefused> {
     if given.is_empty() {
         return Ok(());
     }
@@ -116,7 +125,12 @@ async fn change(api: &ApiServer, given: &SettingValues, before: &SettingValues) 
         if let Some(stored) = api.stored_settings().await {
             let (changes, outdated) = plan(given, before, &stored);
 
-            if changes.is_empty() || api.change_settings(&json!(changes)).await? {
+            if changes.is_empty()
+                || api
+                    .change_settings(&json!(changes))
+                    .await
+                    .map_err(SettingsRefused)?
+            {
                 for (setting, value) in changes {
                     tracing::info!(
                         setting,

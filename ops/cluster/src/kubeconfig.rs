@@ -5,6 +5,8 @@
 //!
 //! Upstream: `k8s.io/client-go/tools/clientcmd`.
 
+mod error;
+
 use std::io::IsTerminal as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -14,7 +16,7 @@ use access::text_file;
 use apiserver::proxy::EgressRoute;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use command::failure::{Failure, FailureCode, with_causes};
+use command::failure::{Failure, FailureCode};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use http::{HeaderValue, Request, Response, header};
@@ -23,10 +25,13 @@ use http_body_util::{BodyExt as _, Limited};
 use hyper::body::{Bytes, Incoming};
 use json_tree::{Value, json};
 use kube::client::middleware::{AuthLayer, ExtraHeadersLayer};
-use kube::client::{AuthError, Body, ConfigExt as _};
+use kube::client::{Body, ConfigExt as _};
 use kube::config::{AuthInfo, Cluster, ExecInteractiveMode, Kubeconfig};
 use rustls::client::Resumption;
 use tower::{BoxError, ServiceBuilder, ServiceExt as _};
+
+pub use error::KubeconfigError;
+use error::first_line;
 
 /// The user agent of commands.
 pub const COMMAND: &str = concat!("kontiki/", env!("CARGO_PKG_VERSION"));
@@ -72,16 +77,7 @@ impl KubeconfigClient {
     /// # Errors
     /// A file is missing or invalid, or the plugin fails.
     pub fn read(files: &[PathBuf], overrides: KubeconfigOverrides<'_>) -> Result<Self, Failure> {
-        let merge = |merged: Kubeconfig, path: &PathBuf| {
-            let failed = |error| format!("{}: {}", path.display(), first_line(&error));
-            let mut next = Kubeconfig::read_from(path).map_err(failed)?;
-            next.current_context.take_if(|name| name.is_empty());
-            merged.merge(next).map_err(failed)
-        };
-
-        let merged = files.iter().try_fold(Kubeconfig::default(), merge);
-
-        merged
+        merge(files)
             .and_then(|merged| Self::of(merged, overrides))
             .map_err(|why| {
                 let names: Vec<String> = files.iter().map(|path| path.display().to_string()).collect();
@@ -99,7 +95,7 @@ impl KubeconfigClient {
     ///
     /// # Errors
     /// One of them is invalid.
-    pub fn with_keys(url: &str, [authority, certificate, key]: [&[u8]; 3]) -> Result<Self, String> {
+    pub fn with_keys(url: &str, [authority, certificate, key]: [&[u8]; 3]) -> Result<Self, KubeconfigError> {
         let cluster = json!({"server": url, "certificate-authority-data": STANDARD.encode(authority)});
         let user = json!({"client-certificate-data": STANDARD.encode(certificate), "client-key-data": STANDARD.encode(key)});
 
@@ -108,20 +104,17 @@ impl KubeconfigClient {
             "clusters": [{"name": "own", "cluster": cluster}], "users": [{"name": "own", "user": user}],
         });
 
-        Self::of(
-            json_tree::from_value(file).map_err(|error| error.to_string())?,
-            KubeconfigOverrides::default(),
-        )
+        let file = json_tree::from_value(file).map_err(|error| KubeconfigError::Decode(error.into()))?;
+        Self::of(file, KubeconfigOverrides::default())
     }
 
-    fn of(mut file: Kubeconfig, overrides: KubeconfigOverrides<'_>) -> Result<Self, String> {
+    fn of(mut file: Kubeconfig, overrides: KubeconfigOverrides<'_>) -> Result<Self, KubeconfigError> {
         let name = overrides
             .context
             .map(str::to_owned)
             .or(file.current_context.take());
 
-        let name = name.ok_or("current-context is missing")?;
-        let missing = |what: &str, name: &str| format!("{what} {name:?} does not exist");
+        let name = name.ok_or(KubeconfigError::NoCurrentContext)?;
 
         let context = file
             .contexts
@@ -129,26 +122,27 @@ impl KubeconfigClient {
             .find(|one| one.name == name)
             .and_then(|one| one.context.clone());
 
-        let context = context.ok_or_else(|| missing("context", &name))?;
+        let context = context.ok_or_else(|| KubeconfigError::no_such("context", &name))?;
         let cluster = file.clusters.iter_mut().find(|one| one.name == context.cluster);
         let cluster = cluster.and_then(|one| one.cluster.as_mut());
-        let cluster = cluster.ok_or_else(|| missing("cluster", &context.cluster))?;
+        let cluster = cluster.ok_or_else(|| KubeconfigError::no_such("cluster", &context.cluster))?;
         let (url, authority) = prepare_cluster(cluster, overrides.server)?;
         let route = route(cluster)?;
         let mut token_file = None;
 
         if let Some(user) = context.user.as_deref().filter(|user| !user.is_empty()) {
             let found = file.auth_infos.iter_mut().find(|one| one.name == user);
-            let found = found.ok_or_else(|| missing("user", user))?;
+            let found = found.ok_or_else(|| KubeconfigError::no_such("user", user))?;
             token_file = prepare_user(found.auth_info.get_or_insert_default())?;
         }
 
         file.current_context = Some(name);
-        let mut config = kube::Config::try_from(file).map_err(|error| first_line(&error))?;
+        let mut config =
+            kube::Config::try_from(file).map_err(|error| KubeconfigError::Resolve(Box::new(error)))?;
 
         let credential = config
             .auth_layer()
-            .map_err(|error| refusal_of_plugin(&config.auth_info, &error))?;
+            .map_err(|error| KubeconfigError::of_credential(&config.auth_info, error))?;
 
         if credential.is_some() {
             // The crate would run the plugin again, to see whether it returns a certificate.
@@ -156,7 +150,7 @@ impl KubeconfigClient {
             config.auth_info.auth_provider = None;
         }
 
-        let impersonation = Some(config.extra_headers_layer().map_err(|error| first_line(&error))?);
+        let impersonation = Some(config.extra_headers_layer().map_err(KubeconfigError::of_client)?);
 
         let [transport, anonymous] =
             transports(&url, &authority, &mut config)?.map(|client| client.with_route(route.clone()));
@@ -308,7 +302,9 @@ impl KubeconfigClient {
 
         if let Some(path) = &self.user.token_file {
             match bearer(path) {
-                Ok(token) => drop(request.headers_mut().insert(header::AUTHORIZATION, token)),
+                Ok(token) => {
+                    request.headers_mut().insert(header::AUTHORIZATION, token);
+                }
                 Err(why) => return std::future::ready(Err(why.into())).boxed(),
             }
         }
@@ -328,6 +324,23 @@ impl KubeconfigClient {
 pub type StreamedBody = UnsyncBoxBody<Bytes, std::io::Error>;
 /// An answer that has not begun yet.
 pub type PendingResponse = BoxFuture<'static, Result<Response<Incoming>, BoxError>>;
+
+fn merge(files: &[PathBuf]) -> Result<Kubeconfig, KubeconfigError> {
+    let mut merged = Kubeconfig::default();
+
+    for path in files {
+        let failed = |error| KubeconfigError::Load {
+            path: path.clone(),
+            error: Box::new(error),
+        };
+
+        let mut next = Kubeconfig::read_from(path).map_err(failed)?;
+        next.current_context.take_if(|name| name.is_empty());
+        merged = merged.merge(next).map_err(failed)?;
+    }
+
+    Ok(merged)
+}
 
 fn transmit(transport: apiserver::RemoteApiClient, request: Request<Body>) -> PendingResponse {
     Box::pin(async move {
@@ -353,15 +366,15 @@ fn transports(
     url: &str,
     authority: &str,
     config: &mut kube::Config,
-) -> Result<[apiserver::RemoteApiClient; 2], String> {
+) -> Result<[apiserver::RemoteApiClient; 2], KubeconfigError> {
     // Only the client's certificate is taken from the crate, and its verifier that accepts every server.
     config.root_cert = Some(Vec::new());
 
     let identified = config
         .rustls_client_config()
-        .map_err(|error| first_line(&error))?;
+        .map_err(KubeconfigError::of_client)?;
 
-    let mut anonymous = apiserver::RemoteApiClient::trusting(authority)?;
+    let mut anonymous = apiserver::RemoteApiClient::trusting(authority).map_err(KubeconfigError::Tls)?;
 
     if config.accept_invalid_certs {
         let without = anonymous.client_auth_cert_resolver;
@@ -377,24 +390,24 @@ fn transports(
     let name = config.tls_server_name.as_deref().unwrap_or_default();
 
     Ok([
-        apiserver::RemoteApiClient::new(url, name, tls)?,
-        apiserver::RemoteApiClient::new(url, name, anonymous)?,
+        apiserver::RemoteApiClient::new(url, name, tls).map_err(KubeconfigError::Tls)?,
+        apiserver::RemoteApiClient::new(url, name, anonymous).map_err(KubeconfigError::Tls)?,
     ])
 }
 
 /// The way to the server. The field is removed, because the crate knows fewer forms of it.
-fn route(cluster: &mut Cluster) -> Result<EgressRoute, String> {
+fn route(cluster: &mut Cluster) -> Result<EgressRoute, KubeconfigError> {
     match cluster.proxy_url.take().filter(|url| !url.is_empty()) {
-        Some(url) => url
-            .parse()
-            .map(EgressRoute::Through)
-            .map_err(|why| format!("proxy-url is invalid: {why}")),
+        Some(url) => match url.parse() {
+            Ok(proxy) => Ok(EgressRoute::Through(proxy)),
+            Err(error) => Err(KubeconfigError::ProxyUrl(Box::from(error))),
+        },
         None => Ok(EgressRoute::of_environment()),
     }
 }
 
 /// Checks a cluster, and returns its URL and its authorities.
-fn prepare_cluster(cluster: &mut Cluster, server: Option<&str>) -> Result<(String, String), String> {
+fn prepare_cluster(cluster: &mut Cluster, server: Option<&str>) -> Result<(String, String), KubeconfigError> {
     let url = server
         .or(cluster.server.as_deref())
         .unwrap_or_default()
@@ -402,15 +415,13 @@ fn prepare_cluster(cluster: &mut Cluster, server: Option<&str>) -> Result<(Strin
 
     // Credentials are sent there.
     if !url.starts_with("https://") {
-        return Err(format!(
-            "server is {url:?}, but must be a URL that starts with https://"
-        ));
+        return Err(KubeconfigError::NotHttps { url });
     }
 
     let authority = material(&json!(cluster), "certificate-authority")?;
 
     if authority.is_some() && cluster.insecure_skip_tls_verify == Some(true) {
-        return Err("certificate-authority and insecure-skip-tls-verify exclude each other".to_owned());
+        return Err(KubeconfigError::AuthorityAndInsecure);
     }
 
     cluster.server = Some(url.clone());
@@ -420,13 +431,13 @@ fn prepare_cluster(cluster: &mut Cluster, server: Option<&str>) -> Result<(Strin
 }
 
 /// Reads the files of a user, and returns that of the token. As in kubectl, it precedes a token, and a token a password.
-fn prepare_user(user: &mut AuthInfo) -> Result<Option<PathBuf>, String> {
+fn prepare_user(user: &mut AuthInfo) -> Result<Option<PathBuf>, KubeconfigError> {
     let fields = json!(user);
     let certificate = material(&fields, "client-certificate")?;
     let key = material(&fields, "client-key")?;
 
     if certificate.is_some() != key.is_some() {
-        return Err("client-certificate and client-key must be set together".to_owned());
+        return Err(KubeconfigError::IncompleteKeyPair);
     }
 
     user.client_certificate = None;
@@ -468,12 +479,12 @@ fn prepare_user(user: &mut AuthInfo) -> Result<Option<PathBuf>, String> {
 }
 
 /// PEM from the kubeconfig (`NAME-data`) or from another file (`NAME`), also as editors and Windows save it.
-fn material(fields: &Value, name: &str) -> Result<Option<String>, String> {
+fn material(fields: &Value, name: &'static str) -> Result<Option<String>, KubeconfigError> {
     let text = |name: &str| fields[name].as_str().filter(|text| !text.is_empty());
 
     let Some(inline) = text(&format!("{name}-data")) else {
         return text(name)
-            .map(|path| text_file::read(path.as_ref()).map_err(|error| with_causes(&error)))
+            .map(|path| text_file::read(path.as_ref()).map_err(KubeconfigError::ReadFile))
             .transpose();
     };
 
@@ -483,50 +494,15 @@ fn material(fields: &Value, name: &str) -> Result<Option<String>, String> {
 
     let pem = decoded.and_then(|bytes| text_file::decode(&bytes).ok());
 
-    pem.map(Some)
-        .ok_or_else(|| format!("{name}-data is not PEM encoded as base64"))
+    pem.map(Some).ok_or(KubeconfigError::NotPem { field: name })
 }
 
-fn bearer(path: &Path) -> Result<HeaderValue, String> {
-    let token = text_file::read(path).map_err(|error| with_causes(&error))?;
+fn bearer(path: &Path) -> Result<HeaderValue, KubeconfigError> {
+    let token = text_file::read(path).map_err(KubeconfigError::ReadFile)?;
     let value = HeaderValue::from_str(&format!("Bearer {}", token.trim()));
-    let mut value = value.map_err(|_| format!("{} does not contain a token", path.display()))?;
+    let mut value = value.map_err(|_| KubeconfigError::NotToken {
+        path: path.to_owned(),
+    })?;
     value.set_sensitive(true);
     Ok(value)
-}
-
-/// The text of the crate contains the environment and the output of the plugin, which may be secret.
-fn refusal_of_plugin(user: &AuthInfo, error: &kube::Error) -> String {
-    let Some(exec) = &user.exec else {
-        return first_line(error);
-    };
-
-    let program = exec.command.as_deref().unwrap_or_default();
-
-    match error {
-        kube::Error::Auth(AuthError::AuthExecStart(error)) => {
-            format!(
-                "cannot run {program}: {error}\n{}",
-                exec.install_hint.as_deref().unwrap_or_default()
-            )
-        }
-        kube::Error::Auth(AuthError::AuthExecRun { out, .. }) => {
-            format!(
-                "{program} failed with {}\n{}",
-                out.status,
-                String::from_utf8_lossy(&out.stderr)
-            )
-        }
-        kube::Error::Auth(AuthError::AuthExecParse(_)) => {
-            format!("{program} did not print an ExecCredential")
-        }
-        _ => first_line(error),
-    }
-    .trim_end()
-    .to_owned()
-}
-
-/// The further lines of an error in YAML quote the file, which contains keys.
-fn first_line(error: &dyn std::fmt::Display) -> String {
-    error.to_string().lines().next().unwrap_or_default().to_owned()
 }

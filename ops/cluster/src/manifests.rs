@@ -21,7 +21,7 @@ use raft_store::Store;
 use tokio::time::Instant;
 
 use folder::{ManifestContent, ManifestDirectory};
-use objects::ManifestApplier;
+use objects::{ManifestApplier, ObjectError};
 pub use plan::ManifestStatus;
 use plan::{LABEL, ManifestRecord, NAMESPACE, ObjectId, ServerFile};
 
@@ -292,7 +292,7 @@ impl ManifestController {
                     is_waiting = self.prune(&mut writer, &mut record).await?;
                 }
             }
-            Err(why) => problems.push(why),
+            Err(error) => problems.push(error.to_string()),
         }
 
         record.report(&checksum, problems);
@@ -358,7 +358,7 @@ impl ManifestController {
                 }
             };
 
-            let applied: Result<Option<(&str, bool)>, String> = applying.await;
+            let applied: Result<Option<(&str, bool)>, ObjectError> = applying.await;
 
             match applied {
                 Ok(Some((other, is_namespaced))) => {

@@ -20,6 +20,19 @@ use crate::keys::join_token::{NAME, NAMESPACE, opened};
 /// The file with the token in the data directory of a server.
 pub(crate) const FILE: &str = "join-token";
 
+/// The reason why a server cannot tell whether a token is valid. The host that joins tries again.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum RedeemError {
+    #[error("the server is starting")]
+    Starting,
+    #[error(transparent)]
+    ReadIssuer(std::io::Error),
+    #[error(transparent)]
+    Task(tokio::task::JoinError),
+    #[error("{}", controller_runtime::failure::message(.0))]
+    Api(kube::Error),
+}
+
 /// The token that a server accepts. Clones share it.
 #[derive(Clone)]
 pub struct AcceptedToken {
@@ -50,17 +63,17 @@ impl AcceptedToken {
         token: JoinToken,
         claimant: Option<String>,
         dir: &Path,
-    ) -> Result<InvitationUse, String> {
-        let client = self.client.get().ok_or("the server is starting")?.clone();
-        let issuer = InvitationIssuer::read(self.current(), dir).map_err(|error| error.to_string())?;
+    ) -> Result<InvitationUse, RedeemError> {
+        let client = self.client.get().ok_or(RedeemError::Starting)?.clone();
+        let issuer = InvitationIssuer::read(self.current(), dir).map_err(RedeemError::ReadIssuer)?;
 
         // A client that disconnects between the two writes would end the token.
         let redeemed = tokio::spawn(async move { issuer.redeem(&client, &token, claimant.as_deref()).await });
 
         redeemed
             .await
-            .map_err(|error| error.to_string())?
-            .map_err(|error| controller_runtime::failure::message(&error))
+            .map_err(RedeemError::Task)?
+            .map_err(RedeemError::Api)
     }
 
     fn current(&self) -> JoinToken {

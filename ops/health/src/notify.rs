@@ -311,7 +311,7 @@ impl Notifier {
 
         let destination = match ReceiverEndpoint::of(receiver, &self.client).await {
             Ok(destination) => destination,
-            Err(reason) => return notifications.note(NOTIFY, began, Err(reason.into())),
+            Err(error) => return notifications.note(NOTIFY, began, Err(error)),
         };
 
         let cluster = self.name(receiver);

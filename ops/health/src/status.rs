@@ -3,13 +3,15 @@
 //! The server that is asked checks itself, fetches the summaries of the other servers and reads the objects, all at the same
 //! time and each with a deadline. A check that could not be made gives a finding with the health `unknown`.
 //!
+//! Start with [`HealthReporter`]: it collects the facts, and `facts` turns them into findings.
+//!
 //! | Modules | Responsibility |
 //! |---|---|
-//! | `catalog`, `finding`, `advice` | the names of findings, and their form |
-//! | `incidents` | puts symptoms behind their cause |
-//! | `report`, `facts`, `metrics`, `cached` | collect the facts, and turn them into the status and the metrics |
+//! | `catalog`, `finding`, `advice` | the names and severities of findings, their fields, and the commands that they recommend |
+//! | `incidents` | groups each symptom with the finding that causes it |
+//! | `report`, `facts`, `metrics`, `cached`, `error` | collect the facts, and turn them into the status and the metrics |
 //! | `own`, `witness`, `summary` | run the checks of one server or witness, and carry their results to the others |
-//! | `storage`, `disks`, `backups`, `keys`, `process` | these checks |
+//! | `storage`, `disks`, `backups`, `keys`, `process` | the checks that `own` and `witness` run |
 //! | `servers` | compares the servers: reachability, links, clocks and versions |
 //! | `served`, `content` | check nodes, volumes, what the cluster serves, and what users write |
 
@@ -19,6 +21,7 @@ mod cached;
 mod catalog;
 mod content;
 mod disks;
+mod error;
 mod facts;
 mod finding;
 mod incidents;

@@ -9,6 +9,7 @@ pub mod release;
 use std::collections::BTreeMap;
 
 use apiserver::VersionSupport;
+use command::failure::Failure;
 use jiff::Timestamp;
 use kontiki_backup::folder::Backup;
 use kontiki_cluster::peers::{ListedMember, MemberList, MemberRole};
@@ -56,12 +57,14 @@ pub struct UpgradePlan {
 }
 
 /// Warns of the unfinished operations on volumes, given by kind and id. One outlasts the restart of a server, but not that of its nodes.
-pub fn of_operations(listed: Result<Vec<(String, String)>, String>) -> Option<HostFinding> {
+pub fn of_operations(listed: Result<Vec<(String, String)>, Failure>) -> Option<HostFinding> {
     let fix = "run `kontiki volume wait` first, or repeat the operation afterwards";
 
     let open = match listed {
         Ok(open) => open,
-        Err(why) => {
+        Err(failure) => {
+            // The failure may quote the answer of a server.
+            let why = command::terminal::line(&failure.summary());
             let what = format!("cannot tell whether a volume is being moved or restored: {why}");
             return Some(HostFinding::warn("volumes", what, fix));
         }
@@ -339,7 +342,9 @@ mod tests {
 
         assert!(!plan.is_blocked());
         assert!(of_operations(Ok(Vec::new())).is_none());
-        let unknown = of_operations(Err("forbidden".into())).unwrap();
+
+        let forbidden = Failure::new(command::failure::FailureCode::Permission, "forbidden");
+        let unknown = of_operations(Err(forbidden)).unwrap();
         assert_eq!(unknown.result, HostCheckResult::Warn);
         assert!(unknown.message.ends_with("moved or restored: forbidden"));
     }

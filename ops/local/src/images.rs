@@ -205,12 +205,21 @@ fn load_into(host: &HostLayout, from: &str) -> Result<(), Failure> {
     .fix(format!("build or pull it, for example: docker pull {from}")))
 }
 
+/// The reason why a program has exported no image.
+#[derive(Debug, thiserror::Error)]
+enum ExportError {
+    #[error("not installed")]
+    NotInstalled,
+    #[error("{last_line}")]
+    Failed { last_line: String },
+}
+
 /// Imports what a command writes to its standard output. The inner error says why the command has no image.
-fn copied(host: &HostLayout, command: &[&str]) -> Result<Result<(), String>, Failure> {
+fn copied(host: &HostLayout, command: &[&str]) -> Result<Result<(), ExportError>, Failure> {
     let (program, arguments) = command.split_first().expect("a command has a name");
 
     let Some(program) = shell::find(program) else {
-        return Ok(Err("not installed".into()));
+        return Ok(Err(ExportError::NotInstalled));
     };
 
     let mut exporting = Command::new(program)
@@ -235,12 +244,10 @@ fn copied(host: &HostLayout, command: &[&str]) -> Result<Result<(), String>, Fai
     match exporting.wait().step("cannot export the image")?.code() {
         // Without a code, it was killed because containerd had stopped reading.
         Some(0) | None => imported.map(Ok),
-        Some(_) => Ok(Err(text
-            .trim()
-            .lines()
-            .last()
-            .unwrap_or("no reason given")
-            .to_owned())),
+        Some(_) => {
+            let last_line = text.trim().lines().last().unwrap_or("no reason given").to_owned();
+            Ok(Err(ExportError::Failed { last_line }))
+        }
     }
 }
 

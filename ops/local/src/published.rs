@@ -34,25 +34,52 @@ pub(crate) enum PortTarget {
     NodePort(u16),
 }
 
-impl FromStr for PublishedPort {
-    type Err = String;
+/// The reason why a text is not a [`PublishedPort`]. Each message shows what the user should write.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum PublishedPortError {
+    #[error("expected HOST_PORT:[NAMESPACE/]SERVICE[:PORT], for example 8080:web")]
+    NoHostPort,
+    #[error("the port of this machine comes first: {host_port}:{service}")]
+    Reversed { host_port: String, service: String },
+    #[error("the Service is missing, for example {host_port}:web")]
+    NoService { host_port: u16 },
+    #[error("ports are published on 127.0.0.1 only; write {rest}")]
+    NotLoopback { rest: String },
+    #[error("only TCP ports can be published")]
+    NotTcp,
+    #[error(
+        "{port} is a port, and a cluster has many pods with that port. Name the Service that selects them: \
+         {host_port}:SERVICE, or {host_port}:SERVICE:{port} if it has several ports. This command creates a \
+         Service for a Deployment named web: kubectl expose deployment web --port={port}"
+    )]
+    ContainerPort { host_port: u16, port: u16 },
+    #[error(
+        "{name:?} is not a valid name; expected HOST_PORT:[NAMESPACE/]SERVICE[:PORT], for example {host_port}:web"
+    )]
+    InvalidName { host_port: u16, name: String },
+}
 
-    fn from_str(text: &str) -> Result<Self, String> {
+impl FromStr for PublishedPort {
+    type Err = PublishedPortError;
+
+    fn from_str(text: &str) -> Result<Self, PublishedPortError> {
         let given = on_loopback(text)?;
         let (port, target) = given.split_once(':').unwrap_or((given, ""));
 
         let Some(port) = port.parse().ok().filter(|port| *port != 0) else {
-            return Err(
-                if target.parse::<u16>().is_ok() && is_label(port) && port.parse::<u64>().is_err() {
-                    format!("the port of this machine comes first: {target}:{port}")
-                } else {
-                    "expected HOST_PORT:[NAMESPACE/]SERVICE[:PORT], for example 8080:web".to_owned()
-                },
-            );
+            let is_name = is_label(port) && port.parse::<u64>().is_err();
+            if is_name && target.parse::<u16>().is_ok() {
+                return Err(PublishedPortError::Reversed {
+                    host_port: target.to_owned(),
+                    service: port.to_owned(),
+                });
+            }
+
+            return Err(PublishedPortError::NoHostPort);
         };
 
         if target.is_empty() {
-            return Err(format!("the Service is missing, for example {port}:web"));
+            return Err(PublishedPortError::NoService { host_port: port });
         }
 
         Ok(Self {
@@ -63,22 +90,22 @@ impl FromStr for PublishedPort {
 }
 
 /// Removes the address from Docker's form `127.0.0.1:8080:…`. It changes nothing, and other addresses are not possible.
-fn on_loopback(text: &str) -> Result<&str, String> {
+fn on_loopback(text: &str) -> Result<&str, PublishedPortError> {
     let Some((address, rest)) = text.split_once(':') else {
         return Ok(text);
     };
 
     match address.parse::<std::net::Ipv4Addr>() {
-        Ok(address) if address != std::net::Ipv4Addr::LOCALHOST => {
-            Err(format!("ports are published on 127.0.0.1 only; write {rest}"))
-        }
+        Ok(address) if address != std::net::Ipv4Addr::LOCALHOST => Err(PublishedPortError::NotLoopback {
+            rest: rest.to_owned(),
+        }),
         Ok(_) => Ok(rest),
         Err(_) => Ok(text.strip_prefix("localhost:").unwrap_or(text)),
     }
 }
 
 impl PortTarget {
-    fn of(host_port: u16, text: &str) -> Result<Self, String> {
+    fn of(host_port: u16, text: &str) -> Result<Self, PublishedPortError> {
         // Docker names the protocol after the port.
         let number = text
             .strip_suffix("/tcp")
@@ -87,18 +114,14 @@ impl PortTarget {
 
         if let Ok(port) = number.parse::<u16>() {
             if text.ends_with("/udp") {
-                return Err("only TCP ports can be published".to_owned());
+                return Err(PublishedPortError::NotTcp);
             }
 
             if NODE_PORTS.contains(&port) {
                 return Ok(Self::NodePort(port));
             }
 
-            return Err(format!(
-                "{port} is a port, and a cluster has many pods with that port. Name the Service that selects them: \
-                 {host_port}:SERVICE, or {host_port}:SERVICE:{port} if it has several ports. This command creates a \
-                 Service for a Deployment named web: kubectl expose deployment web --port={port}"
-            ));
+            return Err(PublishedPortError::ContainerPort { host_port, port });
         }
 
         let (path, port) = match text.split_once(':') {
@@ -110,10 +133,10 @@ impl PortTarget {
 
         for label in [namespace, name].into_iter().chain(port) {
             if !is_label(label) {
-                return Err(format!(
-                    "{label:?} is not a valid name; expected HOST_PORT:[NAMESPACE/]SERVICE[:PORT], for example \
-                     {host_port}:web"
-                ));
+                return Err(PublishedPortError::InvalidName {
+                    host_port,
+                    name: label.to_owned(),
+                });
             }
         }
 
@@ -166,9 +189,9 @@ impl From<PublishedPort> for String {
 }
 
 impl TryFrom<String> for PublishedPort {
-    type Error = String;
+    type Error = PublishedPortError;
 
-    fn try_from(text: String) -> Result<Self, String> {
+    fn try_from(text: String) -> Result<Self, PublishedPortError> {
         text.parse()
     }
 }
@@ -213,7 +236,7 @@ mod tests {
             ("0:web", "expected HOST_PORT"),
             ("70000:web", "expected HOST_PORT"),
         ] {
-            let error = given.parse::<PublishedPort>().expect_err(given);
+            let error = given.parse::<PublishedPort>().expect_err(given).to_string();
             assert!(error.contains(explained), "{given}: {error}");
         }
     }

@@ -18,6 +18,8 @@ use crate::published::PublishedPort;
 
 /// The port of the API server on 127.0.0.1 if none is given.
 const API_PORT: u16 = 6443;
+/// The settings contain no secret, so only the umask restricts their file.
+const FILE_MODE: u32 = 0o666;
 
 /// The remembered values. A missing field has its default, so that files of older versions remain valid.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -180,13 +182,9 @@ impl LocalSettings {
     /// The file cannot be written.
     pub fn write(&self, cluster: &ClusterLayout) -> Result<(), Failure> {
         let file = file(cluster);
-        let written = file.with_extension("json.new");
         let text = serde_json::to_string_pretty(self).expect("settings are valid JSON");
 
-        // A crash leaves either the old file or the new one.
-        std::fs::write(&written, text + "\n")
-            .and_then(|()| std::fs::rename(&written, &file))
-            .step(&format!("cannot write {}", file.display()))
+        durable::write(&file, FILE_MODE, text + "\n").step(&format!("cannot write {}", file.display()))
     }
 
     /// These settings, changed to the values that were given.
@@ -281,20 +279,33 @@ fn file(cluster: &ClusterLayout) -> PathBuf {
     cluster.dir().join("settings.json")
 }
 
-impl FromStr for HostMount {
-    type Err = String;
+/// The reason why a text is not a [`HostMount`].
+#[derive(Debug, thiserror::Error)]
+pub enum HostMountError {
+    /// The text has no colon.
+    #[error("expected SOURCE:TARGET, for example /srv/data:/data")]
+    NoTarget,
+    /// The source is empty, or the target is relative, is `/`, or contains `..`.
+    #[error("expected SOURCE:TARGET, for example /srv/data:/data; TARGET is an absolute path")]
+    InvalidPath,
+    /// The source is relative, and the working directory is unknown.
+    #[error(transparent)]
+    ResolveSource(std::io::Error),
+}
 
-    fn from_str(given: &str) -> Result<Self, String> {
-        let wanted = "expected SOURCE:TARGET, for example /srv/data:/data";
-        let (source, target) = given.rsplit_once(':').ok_or(wanted)?;
+impl FromStr for HostMount {
+    type Err = HostMountError;
+
+    fn from_str(given: &str) -> Result<Self, HostMountError> {
+        let (source, target) = given.rsplit_once(':').ok_or(HostMountError::NoTarget)?;
         let target = Path::new(target);
         let plain = target.is_absolute() && !target.components().any(|part| part == Component::ParentDir);
 
         if source.is_empty() || !plain || target == Path::new("/") {
-            return Err(format!("{wanted}; TARGET is an absolute path"));
+            return Err(HostMountError::InvalidPath);
         }
 
-        let source = std::path::absolute(source).map_err(|error| error.to_string())?;
+        let source = std::path::absolute(source).map_err(HostMountError::ResolveSource)?;
 
         Ok(Self {
             source,
@@ -316,19 +327,23 @@ impl From<HostMount> for String {
 }
 
 impl TryFrom<String> for HostMount {
-    type Error = String;
+    type Error = HostMountError;
 
-    fn try_from(text: String) -> Result<Self, String> {
+    fn try_from(text: String) -> Result<Self, HostMountError> {
         text.parse()
     }
 }
 
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("expected true or false")]
+struct NotBoolean;
+
 /// The value of a switch on the command line or in a variable. An empty variable counts as not switched on.
-fn switch(text: &str) -> Result<bool, String> {
+fn switch(text: &str) -> Result<bool, NotBoolean> {
     match text.to_ascii_lowercase().as_str() {
         "true" | "1" | "yes" | "on" => Ok(true),
         "false" | "0" | "no" | "off" | "" => Ok(false),
-        _ => Err("expected true or false".to_owned()),
+        _ => Err(NotBoolean),
     }
 }
 

@@ -93,7 +93,7 @@ pub(super) async fn operations(api: &UserClient) -> Option<HostFinding> {
         )
         .await;
 
-    of_operations(listed.map_err(|failure| safe(&failure.summary())).map(|records| {
+    of_operations(listed.map(|records| {
         let open = items(&records["items"])
             .iter()
             .filter_map(OperationSummary::of)

@@ -10,7 +10,7 @@ use apiserver::label_names::subdomain_problems;
 use clap::Args;
 use command::failure::{Failure, FailureCode, FailureContext};
 use command::private_file::write_private;
-use netproxy::model::IpFamily;
+use netproxy::model::{IpFamily, IpRange};
 use serde::{Deserialize, Serialize};
 
 use super::ranges::CidrRanges;
@@ -187,7 +187,7 @@ impl ClusterSettings {
         Ok(settings)
     }
 
-    fn check(&self) -> Result<(), String> {
+    fn check(&self) -> Result<(), SettingsError> {
         let Self {
             cluster_cidr,
             service_cidr,
@@ -199,9 +199,10 @@ impl ClusterSettings {
         domain(cluster_domain)?;
 
         if cluster_cidr.families() != service_cidr.families() {
-            return Err(format!(
-                "cluster-cidr {cluster_cidr} and service-cidr {service_cidr} must have the same address families"
-            ));
+            return Err(SettingsError::Families {
+                pods: *cluster_cidr,
+                services: *service_cidr,
+            });
         }
 
         for (pods, services) in cluster_cidr.all().zip(service_cidr.all()) {
@@ -217,14 +218,17 @@ impl ClusterSettings {
                 .zip(lengths)
             {
                 if !(least..=most).contains(&range.bits()) {
-                    return Err(format!(
-                        "{name} {range} must have a length from /{least} to /{most}"
-                    ));
+                    return Err(SettingsError::Length {
+                        name,
+                        range,
+                        least,
+                        most,
+                    });
                 }
             }
 
             if pods.contains(services.first()) || services.contains(pods.first()) {
-                return Err(format!("cluster-cidr {pods} and service-cidr {services} overlap"));
+                return Err(SettingsError::Overlap { pods, services });
             }
         }
 
@@ -234,9 +238,10 @@ impl ClusterSettings {
             || *cluster_dns <= service_cidr.address(1)
             || *cluster_dns == last
         {
-            return Err(format!(
-                "cluster-dns {cluster_dns} must be an address of service-cidr {service_cidr}, but not its first two or its last"
-            ));
+            return Err(SettingsError::DnsAddress {
+                address: *cluster_dns,
+                services: *service_cidr,
+            });
         }
 
         Ok(())
@@ -294,9 +299,35 @@ impl ClusterSettings {
     }
 }
 
-fn domain(text: &str) -> Result<String, String> {
+/// A rule that the settings of a new cluster break.
+#[derive(Debug, thiserror::Error)]
+enum SettingsError {
+    /// `problem` is upstream's message for an invalid subdomain.
+    #[error("cluster-domain {domain:?}: {problem}")]
+    Domain { domain: String, problem: String },
+    #[error("cluster-cidr {pods} and service-cidr {services} must have the same address families")]
+    Families { pods: CidrRanges, services: CidrRanges },
+    #[error("{name} {range} must have a length from /{least} to /{most}")]
+    Length {
+        name: &'static str,
+        range: IpRange,
+        least: u8,
+        most: u8,
+    },
+    #[error("cluster-cidr {pods} and service-cidr {services} overlap")]
+    Overlap { pods: IpRange, services: IpRange },
+    #[error(
+        "cluster-dns {address} must be an address of service-cidr {services}, but not its first two or its last"
+    )]
+    DnsAddress { address: IpAddr, services: CidrRanges },
+}
+
+fn domain(text: &str) -> Result<String, SettingsError> {
     match subdomain_problems(text).into_iter().next() {
-        Some(problem) => Err(format!("cluster-domain {text:?}: {problem}")),
+        Some(problem) => Err(SettingsError::Domain {
+            domain: text.to_owned(),
+            problem,
+        }),
         None => Ok(text.to_owned()),
     }
 }
@@ -323,7 +354,7 @@ mod tests {
         ] {
             match (text.parse::<CidrRanges>(), right) {
                 (Ok(range), Ok(right)) => assert_eq!(range.to_string(), right),
-                (Err(why), Err(part)) => assert!(why.contains(part), "{text}: {why}"),
+                (Err(why), Err(part)) => assert!(why.to_string().contains(part), "{text}: {why}"),
                 (parsed, _) => panic!("{text}: {parsed:?}"),
             }
         }

@@ -233,7 +233,7 @@ impl HostSettings {
         let mut is_of_k3s = false;
 
         for (name, Setting { values, origin }) in &self.node {
-            let unknown = known(server, name).err();
+            let unknown = known(server, name).err().map(|error| error.to_string());
             let is_foreign = unknown.is_some() || k3s::has_foreign_value(name, values);
             let instead = is_foreign.then(|| k3s::equivalent(name, values)).flatten();
             is_of_k3s |= instead.is_some();
@@ -259,10 +259,10 @@ impl HostSettings {
         }
 
         for (origin, key) in &self.shapeless {
-            let why = known(server, key).err();
-
-            let why = why
-                .unwrap_or_else(|| format!("{key} must be a text, a number, true, false or a list of these"));
+            let why = match known(server, key) {
+                Ok(_) => format!("{key} must be a text, a number, true, false or a list of these"),
+                Err(error) => error.to_string(),
+            };
 
             wrong.push((origin.clone(), why));
         }
@@ -334,16 +334,25 @@ pub fn is_of_cluster(argument: &Arg) -> bool {
     )
 }
 
-/// The flag for a key, or what is wrong with the key.
-fn known<'a>(server: &'a Command, name: &str) -> Result<&'a Arg, String> {
+/// The reason why a key of a configuration file stands for no flag.
+#[derive(Debug, thiserror::Error)]
+enum KeyError {
+    #[error("{name} is a setting of the whole cluster, write it below the key {CLUSTER}")]
+    OfCluster { name: String },
+    #[error("there is no setting {name} (nearest: {nearest})")]
+    Unknown { name: String, nearest: String },
+}
+
+/// The flag for a key.
+fn known<'a>(server: &'a Command, name: &str) -> Result<&'a Arg, KeyError> {
     match server
         .get_arguments()
         .find(|argument| argument.get_long() == Some(name))
     {
         Some(argument) if is_setting(argument) => Ok(argument),
-        Some(argument) if is_of_cluster(argument) => Err(format!(
-            "{name} is a setting of the whole cluster, write it below the key {CLUSTER}"
-        )),
+        Some(argument) if is_of_cluster(argument) => Err(KeyError::OfCluster {
+            name: name.to_owned(),
+        }),
         _ => {
             let shown = server
                 .get_arguments()
@@ -351,10 +360,10 @@ fn known<'a>(server: &'a Command, name: &str) -> Result<&'a Arg, String> {
 
             let nearest = values::keys::nearest(name, shown.filter_map(Arg::get_long).chain([CLUSTER]));
 
-            Err(format!(
-                "there is no setting {name} (nearest: {})",
-                nearest.unwrap_or_default()
-            ))
+            Err(KeyError::Unknown {
+                name: name.to_owned(),
+                nearest: nearest.unwrap_or_default().to_owned(),
+            })
         }
     }
 }

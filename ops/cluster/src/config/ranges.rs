@@ -13,6 +13,34 @@ use values::cidr::{self, CidrError};
 #[serde(try_from = "String", into = "String")]
 pub struct CidrRanges(IpRange, Option<IpRange>);
 
+/// The reason why a text is not a [`CidrRanges`].
+#[derive(Debug, thiserror::Error)]
+pub enum RangeError {
+    /// An address lacks the `/` and the number after it.
+    #[error("it has no length; an example is 10.96.0.0/16")]
+    NoLength,
+    /// The part before the `/` is not an IP address.
+    #[error("it is not a range such as 10.96.0.0/16 or fd00:10:96::/112")]
+    Address,
+    /// The length is not a number, or is above this maximum of the address family.
+    #[error("the length after / must be a number from 0 to {0}")]
+    Length(u8),
+    /// The address is within this range, but is not its first.
+    #[error("the range begins at {first}; write {0}", first = .0.first())]
+    HostBits(IpRange),
+    /// There are too many ranges, or their families are in the wrong order.
+    #[error("give one range, or one of IPv4 and then one of IPv6")]
+    Families,
+}
+
+/// A [`RangeError`] in a file. It quotes the text, which serde does not do.
+#[derive(Debug, thiserror::Error)]
+#[error("invalid range {text:?}: {reason}")]
+pub struct InvalidRange {
+    text: String,
+    reason: RangeError,
+}
+
 impl CidrRanges {
     /// The range of the cluster's primary family.
     pub fn primary(self) -> IpRange {
@@ -53,32 +81,29 @@ impl CidrRanges {
     }
 }
 
-fn range(text: &str) -> Result<IpRange, String> {
+fn range(text: &str) -> Result<IpRange, RangeError> {
     let given = cidr::parse(text.trim()).map_err(|error| match error {
-        CidrError::NoLength => "it has no length; an example is 10.96.0.0/16".to_owned(),
-        CidrError::Address => "it is not a range such as 10.96.0.0/16 or fd00:10:96::/112".to_owned(),
-        CidrError::Length { bits_max } => {
-            format!("the length after / must be a number from 0 to {bits_max}")
-        }
+        CidrError::NoLength => RangeError::NoLength,
+        CidrError::Address => RangeError::Address,
+        CidrError::Length { bits_max } => RangeError::Length(bits_max),
     })?;
 
     let range = IpRange::around(given.addr(), given.prefix_len());
-
-    if given == given.trunc() {
-        Ok(range)
-    } else {
-        Err(format!("the range begins at {}; write {range}", range.first()))
+    if given != given.trunc() {
+        return Err(RangeError::HostBits(range));
     }
+
+    Ok(range)
 }
 
 impl FromStr for CidrRanges {
-    type Err = String;
+    type Err = RangeError;
 
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self, RangeError> {
         match text.split(',').map(range).collect::<Result<Vec<_>, _>>()?[..] {
             [only] => Ok(Self(only, None)),
             [v4, v6] if v4.family() < v6.family() => Ok(Self(v4, Some(v6))),
-            _ => Err("give one range, or one of IPv4 and then one of IPv6".to_owned()),
+            _ => Err(RangeError::Families),
         }
     }
 }
@@ -90,11 +115,10 @@ impl fmt::Display for CidrRanges {
 }
 
 impl TryFrom<String> for CidrRanges {
-    type Error = String;
+    type Error = InvalidRange;
 
-    fn try_from(text: String) -> Result<Self, String> {
-        text.parse()
-            .map_err(|why| format!("invalid range {text:?}: {why}"))
+    fn try_from(text: String) -> Result<Self, InvalidRange> {
+        text.parse().map_err(|reason| InvalidRange { text, reason })
     }
 }
 

@@ -8,7 +8,7 @@ use std::io::{self, ErrorKind, Read as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use super::plan::{ParsedManifest, checksum};
+use super::plan::{ManifestError, ParsedManifest, checksum};
 
 /// The entry that stands for the folder itself if it cannot be listed.
 const WHOLE: &str = ".";
@@ -92,19 +92,23 @@ impl ManifestDirectory {
     }
 
     /// The objects of a file; `None` if it no longer has this checksum.
-    pub(super) async fn parse(&self, file: &str, expected: &str) -> Option<Result<ParsedManifest, String>> {
+    pub(super) async fn parse(
+        &self,
+        file: &str,
+        expected: &str,
+    ) -> Option<Result<ParsedManifest, ManifestError>> {
         let path = self.path.join(file);
         let expected = expected.to_owned();
 
         let parse = move || {
             let bytes = read(&path).ok().filter(|bytes| checksum(bytes) == expected)?;
-            let text = access::text_file::decode(&bytes).map_err(|error| error.to_string());
+            let text = access::text_file::decode(&bytes).map_err(ManifestError::NotText);
             Some(text.and_then(|text| ParsedManifest::parse(&text)))
         };
 
         tokio::task::spawn_blocking(parse)
             .await
-            .unwrap_or_else(|error| Some(Err(error.to_string())))
+            .unwrap_or_else(|error| Some(Err(ManifestError::Interrupted(error.into()))))
     }
 }
 

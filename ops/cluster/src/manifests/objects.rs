@@ -1,4 +1,4 @@
-//! Applies and deletes the objects of manifests. Its errors are texts, because they are only shown.
+//! Applies and deletes the objects of manifests.
 //!
 //! Whether an object may be deleted depends on the annotations that it has in the cluster. The deletion therefore carries
 //! the uid and the resourceVersion that were read, and fails if the object was replaced or another file has applied it
@@ -17,6 +17,19 @@ use super::plan::{self, CREATED, FILE, ObjectId};
 /// All files have one field manager, so that an object can move to another file.
 const MANAGER: &str = "kontiki-manifests";
 
+/// The reason why an object cannot be applied or deleted. The caller names the object.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ObjectError {
+    #[error("the cluster has no such kind in {api_version}; is its definition missing?")]
+    UnknownKind { api_version: String },
+    #[error("its apiVersion is invalid")]
+    InvalidApiVersion,
+    #[error("it is being deleted")]
+    Terminating,
+    #[error("{}", message(.0))]
+    Api(kube::Error),
+}
+
 /// Serves one attempt, and asks once for the resources of each API version.
 pub(super) struct ManifestApplier {
     client: Client,
@@ -33,12 +46,12 @@ impl ManifestApplier {
         }
     }
 
-    pub(super) async fn resource(&mut self, object: &Value) -> Result<ResourceType, String> {
+    pub(super) async fn resource(&mut self, object: &Value) -> Result<ResourceType, ObjectError> {
         let api_version = text(&object["apiVersion"]);
         let found = self.find(api_version, text(&object["kind"])).await?;
 
-        found.ok_or_else(|| {
-            format!("the cluster has no such kind in {api_version}; is its definition missing?")
+        found.ok_or_else(|| ObjectError::UnknownKind {
+            api_version: api_version.to_owned(),
         })
     }
 
@@ -48,12 +61,12 @@ impl ManifestApplier {
         resource: &ResourceType,
         id: &ObjectId,
         object: &Value,
-    ) -> Result<(), String> {
+    ) -> Result<(), ObjectError> {
         let present = self.present(resource, id).await?;
         let mut object = object.clone();
 
         if present.as_ref().is_some_and(ObjectMetadata::deleting) {
-            return Err("it is being deleted".to_owned());
+            return Err(ObjectError::Terminating);
         }
 
         if present.is_none_or(|present| present.annotations.contains_key(CREATED)) {
@@ -67,11 +80,11 @@ impl ManifestApplier {
             .apply(resource, (&id.namespace, &id.name), MANAGER, &object)
             .await;
 
-        applied.map(drop).map_err(|error| message(&error))
+        applied.map(drop).map_err(ObjectError::Api)
     }
 
     /// Names this file in a Job or Pod that is not applied again, if it exists.
-    pub(super) async fn mark(&self, resource: &ResourceType, id: &ObjectId) -> Result<(), String> {
+    pub(super) async fn mark(&self, resource: &ResourceType, id: &ObjectId) -> Result<(), ObjectError> {
         let is_unmarked = |present: &ObjectMetadata| present.annotations.get(FILE) != Some(&self.file);
 
         let Some(present) = self.present(resource, id).await?.filter(is_unmarked) else {
@@ -85,7 +98,7 @@ impl ManifestApplier {
             .patch(resource, (&id.namespace, &id.name, ""), PatchKind::Merge, &patch)
             .await;
 
-        patched.map(drop).map_err(|error| message(&error))
+        patched.map(drop).map_err(ObjectError::Api)
     }
 
     /// Deletes an object that was removed from its file. Returns `true` if the object is protected and stays.
@@ -95,7 +108,7 @@ impl ManifestApplier {
         &mut self,
         id: &ObjectId,
         is_listed: impl FnOnce(bool) -> bool,
-    ) -> Result<bool, String> {
+    ) -> Result<bool, ObjectError> {
         let Some(resource) = self
             .find_any(id)
             .await?
@@ -132,7 +145,7 @@ impl ManifestApplier {
         {
             Ok(()) => tracing::info!(object = %id, "deleted an object that its manifest no longer has"),
             Err(error) if is_not_found(&error) => {}
-            Err(error) => return Err(message(&error)),
+            Err(error) => return Err(ObjectError::Api(error)),
         }
 
         Ok(false)
@@ -150,16 +163,16 @@ impl ManifestApplier {
         &self,
         resource: &ResourceType,
         id: &ObjectId,
-    ) -> Result<Option<ObjectMetadata>, String> {
+    ) -> Result<Option<ObjectMetadata>, ObjectError> {
         match self.client.get_metadata(resource, &id.namespace, &id.name).await {
             Ok(found) => Ok(Some(found.metadata)),
             Err(error) if is_not_found(&error) => Ok(None),
-            Err(error) => Err(message(&error)),
+            Err(error) => Err(ObjectError::Api(error)),
         }
     }
 
     /// The resource in any version: the one that the file had may no longer be served.
-    async fn find_any(&mut self, id: &ObjectId) -> Result<Option<ResourceType>, String> {
+    async fn find_any(&mut self, id: &ObjectId) -> Result<Option<ResourceType>, ObjectError> {
         if id.group.is_empty() {
             return self.find("v1", &id.kind).await;
         }
@@ -175,7 +188,7 @@ impl ManifestApplier {
         Ok(None)
     }
 
-    async fn find(&mut self, api_version: &str, kind: &str) -> Result<Option<ResourceType>, String> {
+    async fn find(&mut self, api_version: &str, kind: &str) -> Result<Option<ResourceType>, ObjectError> {
         let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
         let root = if group.is_empty() { "api" } else { "apis" };
         let listed = self.discover(format!("/{root}/{api_version}")).await?;
@@ -192,19 +205,19 @@ impl ManifestApplier {
     }
 
     /// A page of the discovery, which is null if it does not exist.
-    async fn discover(&mut self, path: String) -> Result<&Value, String> {
+    async fn discover(&mut self, path: String) -> Result<&Value, ObjectError> {
         // The path comes from a file or from a record, and the client expects a valid one.
         if !path
             .bytes()
             .all(|byte| byte.is_ascii_alphanumeric() || b"/.-".contains(&byte))
         {
-            return Err("its apiVersion is invalid".to_owned());
+            return Err(ObjectError::InvalidApiVersion);
         }
 
         if !self.discovered.contains_key(&path) {
             let page = match self.client.get_path(&path).await {
                 Err(error) if is_not_found(&error) => Value::Null,
-                page => page.map_err(|error| message(&error))?,
+                page => page.map_err(ObjectError::Api)?,
             };
 
             self.discovered.insert(path.clone(), page);

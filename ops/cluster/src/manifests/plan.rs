@@ -115,12 +115,36 @@ pub struct ManifestStatus {
     pub findings: Vec<(String, &'static str)>,
 }
 
+/// The reason why no object of a file is applied.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ManifestError {
+    #[error(transparent)]
+    NotText(access::text_file::NotText),
+    /// The message of the YAML parser.
+    #[error("{0}")]
+    Syntax(String),
+    #[error("{0}")]
+    Interrupted(Box<dyn std::error::Error + Send + Sync>),
+    #[error("it has no objects, and may be incomplete")]
+    Empty,
+    #[error("an object lacks apiVersion, kind or metadata.name")]
+    Unidentified,
+    #[error("{0}: metadata.annotations must have keys with values")]
+    Annotations(ObjectId),
+    #[error("it has {0} twice")]
+    Duplicate(ObjectId),
+    #[error("it no longer ends with a line break, and may be incomplete")]
+    Unterminated,
+    #[error("it has or drops more than {OBJECTS_MAX} objects; split it")]
+    TooManyObjects,
+}
+
 impl ParsedManifest {
-    pub(super) fn parse(file: &str) -> Result<Self, String> {
-        let mut objects = apiserver::documents(file)?;
+    pub(super) fn parse(file: &str) -> Result<Self, ManifestError> {
+        let mut objects = apiserver::documents(file).map_err(ManifestError::Syntax)?;
 
         if objects.is_empty() {
-            return Err("it has no objects, and may be incomplete".to_owned());
+            return Err(ManifestError::Empty);
         }
 
         let mut ids = BTreeSet::new();
@@ -132,17 +156,17 @@ impl ParsedManifest {
                 .iter()
                 .any(|field| text(field).is_empty())
             {
-                return Err("an object lacks apiVersion, kind or metadata.name".to_owned());
+                return Err(ManifestError::Unidentified);
             }
 
             let id = ObjectId::of(object);
 
             if !matches!(metadata["annotations"], Value::Null | Value::Object(_)) {
-                return Err(format!("{id}: metadata.annotations must have keys with values"));
+                return Err(ManifestError::Annotations(id));
             }
 
             if let Some(twice) = ids.replace(id) {
-                return Err(format!("it has {twice} twice"));
+                return Err(ManifestError::Duplicate(twice));
             }
         }
 
@@ -249,19 +273,17 @@ impl ManifestRecord {
     }
 
     /// Takes the objects of a version, and notes those that it no longer has.
-    pub(super) fn list(&mut self, checksum: &str, manifest: &ParsedManifest) -> Result<(), String> {
+    pub(super) fn list(&mut self, checksum: &str, manifest: &ParsedManifest) -> Result<(), ManifestError> {
         // An object that is cut off would lose the fields after the cut.
         if self.is_terminated && !manifest.is_terminated {
-            return Err("it no longer ends with a line break, and may be incomplete".to_owned());
+            return Err(ManifestError::Unterminated);
         }
 
         let objects: BTreeSet<ObjectId> = manifest.objects.iter().map(ObjectId::of).collect();
         let dropped: BTreeSet<ObjectId> = &(&self.objects | &self.dropped) - &objects;
 
         if objects.len() > OBJECTS_MAX || dropped.len() > OBJECTS_MAX {
-            return Err(format!(
-                "it has or drops more than {OBJECTS_MAX} objects; split it"
-            ));
+            return Err(ManifestError::TooManyObjects);
         }
 
         if self.listed != checksum {
@@ -471,9 +493,10 @@ pub(super) fn checksum(bytes: &[u8]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use OnServer::{Latest, Other, Unreadable};
 
     /// A manifest from words of the form `KIND/NAMESPACE/NAME`.
-    fn manifest(words: &str) -> Result<ParsedManifest, String> {
+    fn manifest(words: &str) -> Result<ParsedManifest, ManifestError> {
         let document = |word: &str| {
             let [kind, namespace, name] = word.split('/').collect::<Vec<_>>()[..] else {
                 panic!("{word}")
@@ -487,27 +510,34 @@ mod tests {
         ParsedManifest::parse(&words.split_whitespace().map(document).collect::<String>())
     }
 
-    /// The record of a file that has had these versions. Each letter of `copies` is the checksum that a server has, and that
-    /// of the last version is `n`.
-    fn record(file: &str, versions: &[&str], copies: &str) -> ManifestRecord {
+    /// What one server has of a file.
+    #[derive(Debug)]
+    enum OnServer {
+        Latest,
+        Other,
+        Unreadable,
+    }
+
+    /// The record of a file that has had these versions. `copies` has one item for each server.
+    fn record(file: &str, versions: &[&str], copies: &[OnServer]) -> ManifestRecord {
         let mut record = ManifestRecord::of(file);
 
         versions
             .iter()
-            .for_each(|words| record.list("n", &manifest(words).unwrap()).unwrap());
+            .for_each(|words| record.list("latest", &manifest(words).unwrap()).unwrap());
 
-        for (number, letter) in copies.chars().enumerate() {
-            let (checksum, problem) = if letter == '!' {
-                (String::new(), "denied")
-            } else {
-                (letter.into(), "")
+        for (number, copy) in copies.iter().enumerate() {
+            let (checksum, problem) = match copy {
+                Latest => ("latest", ""),
+                Other => ("other", ""),
+                Unreadable => ("", "denied"),
             };
 
             record.copies.insert(
                 number.to_string(),
                 ServerFile {
                     server: "s".into(),
-                    checksum,
+                    checksum: checksum.into(),
                     problem: problem.into(),
                 },
             );
@@ -536,7 +566,9 @@ mod tests {
             ("Pod//a Pod/default/a", "Pod a twice"),
         ] {
             assert!(
-                manifest(words).err().is_some_and(|why| why.contains(part)),
+                manifest(words)
+                    .err()
+                    .is_some_and(|why| why.to_string().contains(part)),
                 "{words}"
             );
         }
@@ -551,10 +583,10 @@ mod tests {
                 "Role//c Role//d",
                 "Role/y/a Role/default/b",
             ],
-            "n",
+            &[Latest],
         );
 
-        let other = record("a", &["Role//d"], "n");
+        let other = record("a", &["Role//d"], &[Latest]);
 
         let deleted = |is_namespaced| {
             let dropped = own
@@ -585,17 +617,47 @@ mod tests {
     #[test]
     fn a_manifest_deletes_nothing_in_doubt() {
         for (own, other, is_terminated, doubt, state) in [
-            ("nn", "n", true, None, "pending"),
-            ("n", "n", false, Some("the file does not end"), "pending"),
-            ("no", "n", true, Some("a may have them"), "differs"),
-            ("n!", "n", true, Some("a may have them"), "failed"),
+            (vec![Latest, Latest], vec![Latest], true, None, "pending"),
+            (
+                vec![Latest],
+                vec![Latest],
+                false,
+                Some("the file does not end"),
+                "pending",
+            ),
+            (
+                vec![Latest, Other],
+                vec![Latest],
+                true,
+                Some("a may have them"),
+                "differs",
+            ),
+            (
+                vec![Latest, Unreadable],
+                vec![Latest],
+                true,
+                Some("a may have them"),
+                "failed",
+            ),
             // The other file has a version that is invalid, or not yet read.
-            ("n", "o", true, Some("b may have them"), "pending"),
-            ("n", "!", true, Some("b may have them"), "pending"),
+            (
+                vec![Latest],
+                vec![Other],
+                true,
+                Some("b may have them"),
+                "pending",
+            ),
+            (
+                vec![Latest],
+                vec![Unreadable],
+                true,
+                Some("b may have them"),
+                "pending",
+            ),
         ] {
             let mut records = [
-                record("a", &["Pod//a", "Pod//b"], own),
-                record("b", &["Pod//c"], other),
+                record("a", &["Pod//a", "Pod//b"], &own),
+                record("b", &["Pod//c"], &other),
             ];
 
             let present: BTreeMap<_, _> = records
@@ -605,20 +667,20 @@ mod tests {
 
             records[0].is_terminated = is_terminated;
             let found = records[0].doubt(&present);
-            assert_eq!(found.is_some(), doubt.is_some(), "{own} {other}: {found:?}");
+            assert_eq!(found.is_some(), doubt.is_some(), "{own:?} {other:?}: {found:?}");
 
             assert!(
                 found.unwrap_or_default().starts_with(doubt.unwrap_or_default()),
-                "{own} {other}"
+                "{own:?} {other:?}"
             );
 
-            assert_eq!(records[0].state().state, state, "{own} {other}");
+            assert_eq!(records[0].state().state, state, "{own:?} {other:?}");
         }
     }
 
     #[test]
     fn a_record_deletes_only_what_its_own_file_has_applied() {
-        let id = record("a", &["Role//a"], "n").objects.pop_first().unwrap();
+        let id = record("a", &["Role//a"], &[Latest]).objects.pop_first().unwrap();
 
         for (annotations, expected) in [
             (json!({CREATED: "true", FILE: "a"}), true),

@@ -9,7 +9,7 @@ use std::time::Duration;
 use jiff::Timestamp;
 use raft_store::peers::grpc::GrpcTransport;
 use raft_store::peers::message::{Envelope, SummaryReply, SummaryRequest};
-use raft_store::peers::{PeerReply, PeerRequest, PeerTransport as _};
+use raft_store::peers::{PeerReply, PeerRequest, PeerTransport as _, TransportError};
 use raft_store::{MemberId, MemberInfo};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -62,6 +62,21 @@ pub enum SummaryError {
     Unreadable(String),
 }
 
+/// The reason why one request to a member has no usable reply.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum LinkError {
+    #[error("no answer within {0:?}")]
+    TimedOut(Duration),
+    #[error("{}", .0.reason)]
+    Transport(TransportError),
+    #[error("the reply is of another type than the request")]
+    WrongReply,
+    #[error("{}", SummaryError::NotRunning)]
+    NotRunning,
+    #[error(transparent)]
+    Decode(serde_json::Error),
+}
+
 /// The connections of this server for probes and summaries.
 pub struct PeerLinks {
     transport: GrpcTransport,
@@ -100,15 +115,16 @@ impl PeerLinks {
         while times.len() < PROBES_MAX {
             let sent = Instant::now();
             let sent_ms = Timestamp::now().as_millisecond();
-            let late = |_| Err(format!("no answer within {PROBING_MAX:?}"));
 
-            let reply = match timeout_at(deadline, self.call(member, true))
-                .await
-                .unwrap_or_else(late)
-            {
+            let answer = timeout_at(deadline, self.call(member, true)).await;
+
+            let reply = match answer.unwrap_or(Err(LinkError::TimedOut(PROBING_MAX))) {
                 Ok(reply) => reply,
                 Err(error) => {
-                    link.error = times.is_empty().then_some(error);
+                    if times.is_empty() {
+                        link.error = Some(error.to_string());
+                    }
+
                     break;
                 }
             };
@@ -176,26 +192,24 @@ impl PeerLinks {
         &self,
         witness: &MemberInfo,
         message: Vec<u8>,
-    ) -> Result<T, String> {
+    ) -> Result<T, LinkError> {
         let request = SummaryRequest {
             message: message.into(),
             ..SummaryRequest::default()
         };
 
-        let late = |_| format!("no answer within {SUMMARY_WAIT_MAX:?}");
-
         let reply = timeout(SUMMARY_WAIT_MAX, self.send(witness, request))
             .await
-            .map_err(late)??;
+            .map_err(|_| LinkError::TimedOut(SUMMARY_WAIT_MAX))??;
 
         if reply.summary.is_empty() {
-            return Err(SummaryError::NotRunning.to_string());
+            return Err(LinkError::NotRunning);
         }
 
-        serde_json::from_slice(&reply.summary).map_err(|error| error.to_string())
+        serde_json::from_slice(&reply.summary).map_err(LinkError::Decode)
     }
 
-    async fn call(&self, member: &MemberInfo, is_probe: bool) -> Result<SummaryReply, String> {
+    async fn call(&self, member: &MemberInfo, is_probe: bool) -> Result<SummaryReply, LinkError> {
         self.send(
             member,
             SummaryRequest {
@@ -207,7 +221,7 @@ impl PeerLinks {
     }
 
     /// The first request after a restart of the member may fail on the old connection, so it is repeated once.
-    async fn send(&self, member: &MemberInfo, request: SummaryRequest) -> Result<SummaryReply, String> {
+    async fn send(&self, member: &MemberInfo, request: SummaryRequest) -> Result<SummaryReply, LinkError> {
         let envelope = Envelope {
             cluster: self.cluster.clone(),
             from: self.member.0,
@@ -228,9 +242,9 @@ impl PeerLinks {
             reply => reply,
         };
 
-        match reply.map_err(|error| error.reason)? {
+        match reply.map_err(LinkError::Transport)? {
             PeerReply::Summary(reply) => Ok(reply),
-            _ => Err("the reply is of another type than the request".to_owned()),
+            _ => Err(LinkError::WrongReply),
         }
     }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use apiserver::receivers::{NotificationFormat, NotificationReceiver, ReceiverAddress};
 use base64::Engine as _;
 use controller_runtime::Client;
-use dialer::proxy::Proxies;
+use dialer::proxy::{InvalidProxy, Proxies};
 use json_tree::Value;
 use netproxy::views::{items, text};
 use reqwest::{StatusCode, Url};
@@ -37,8 +37,36 @@ pub(super) enum DeliveryError {
     Refused(StatusCode),
     #[error("it answers {0}; give the URL that it redirects to")]
     Redirected(StatusCode),
-    #[error("{0}")]
-    Unreached(String),
+    #[error("it does not answer within {REQUEST_MAX:?}")]
+    TimedOut,
+    /// The error has lost its URL.
+    #[error("{}", root_cause(.0))]
+    Unreached(reqwest::Error),
+    #[error("the URL is not valid; it must begin with http:// or https://")]
+    InvalidUrl,
+    #[error("cannot read the Secret kube-system/{name}: {reason}")]
+    ReadSecret { name: String, reason: ReadError },
+    #[error("the Secret kube-system/{name} has no key url")]
+    SecretWithoutUrl { name: String },
+    #[error("the key ca.crt of the Secret needs certificates in PEM")]
+    InvalidRoots,
+    #[error(transparent)]
+    Proxy(InvalidProxy),
+    #[error(transparent)]
+    ReadService(ReadError),
+    #[error("the Service has no port {0}")]
+    NoSuchPort(u16),
+    #[error("the Service has no ready endpoint")]
+    NoEndpoint,
+}
+
+/// Why an object that describes a receiver cannot be read.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ReadError {
+    #[error("the API does not answer")]
+    TimedOut,
+    #[error("{}", controller_runtime::failure::message(.0))]
+    Api(Box<kube::Error>),
 }
 
 impl DeliveryError {
@@ -48,24 +76,30 @@ impl DeliveryError {
     }
 }
 
-impl From<String> for DeliveryError {
-    fn from(why: String) -> Self {
-        Self::Unreached(why)
+impl From<reqwest::Error> for DeliveryError {
+    fn from(error: reqwest::Error) -> Self {
+        if error.is_timeout() {
+            Self::TimedOut
+        } else {
+            Self::Unreached(error.without_url())
+        }
     }
 }
 
 /// Reads what this server has, which also works without a quorum.
-async fn read(client: &Client, path: &str, query: &str) -> Result<Value, String> {
+async fn read(client: &Client, path: &str, query: &str) -> Result<Value, ReadError> {
     let path = format!("{path}?resourceVersion=0{query}");
     let answer = tokio::time::timeout(REQUEST_MAX, client.get_path(&path)).await;
 
-    answer
-        .map_err(|_| "the API does not answer")?
-        .map_err(|error| controller_runtime::failure::message(&error))
+    match answer {
+        Ok(Ok(object)) => Ok(object),
+        Ok(Err(error)) => Err(ReadError::Api(Box::new(error))),
+        Err(_) => Err(ReadError::TimedOut),
+    }
 }
 
 impl ReceiverEndpoint {
-    pub(super) async fn of(receiver: &NotificationReceiver, client: &Client) -> Result<Self, String> {
+    pub(super) async fn of(receiver: &NotificationReceiver, client: &Client) -> Result<Self, DeliveryError> {
         let (url, authorization, roots) = match &receiver.address {
             ReceiverAddress::Url(url) => (url.clone(), None, None),
             ReceiverAddress::Secret(name) => {
@@ -76,8 +110,10 @@ impl ReceiverEndpoint {
                 )
                 .await;
 
-                let secret =
-                    secret.map_err(|why| format!("cannot read the Secret kube-system/{name}: {why}"))?;
+                let secret = secret.map_err(|reason| DeliveryError::ReadSecret {
+                    name: name.clone(),
+                    reason,
+                })?;
 
                 let value = |key: &str| {
                     let bytes = base64::engine::general_purpose::STANDARD
@@ -93,7 +129,7 @@ impl ReceiverEndpoint {
                 };
 
                 let url =
-                    value("url").ok_or_else(|| format!("the Secret kube-system/{name} has no key url"))?;
+                    value("url").ok_or_else(|| DeliveryError::SecretWithoutUrl { name: name.clone() })?;
 
                 (url, value("authorization"), value("ca.crt"))
             }
@@ -103,7 +139,7 @@ impl ReceiverEndpoint {
             .ok()
             .filter(|url| matches!(url.scheme(), "http" | "https"));
 
-        let url = url.ok_or("the URL is not valid; it must begin with http:// or https://")?;
+        let url = url.ok_or(DeliveryError::InvalidUrl)?;
 
         Ok(Self {
             format: receiver.format.unwrap_or_else(|| format_of(&url)),
@@ -177,7 +213,7 @@ impl ReceiverEndpoint {
                 .expect("a URL of HTTP has a port");
         }
 
-        let http = builder.build().map_err(causes)?;
+        let http = builder.build()?;
 
         let mut request = match message {
             None => http.get(url),
@@ -198,14 +234,14 @@ impl ReceiverEndpoint {
             request = request.header("authorization", authorization);
         }
 
-        match request.send().await.map_err(causes)?.status() {
+        match request.send().await?.status() {
             status if status.is_success() => Ok(()),
             status if status.is_redirection() => Err(DeliveryError::Redirected(status)),
             status => Err(DeliveryError::Refused(status)),
         }
     }
 
-    fn builder(&self, has_message: bool) -> Result<reqwest::ClientBuilder, String> {
+    fn builder(&self, has_message: bool) -> Result<reqwest::ClientBuilder, DeliveryError> {
         let redirects = reqwest::redirect::Policy::custom(move |attempt| {
             let follows = follows(
                 attempt.status().as_u16(),
@@ -230,18 +266,17 @@ impl ReceiverEndpoint {
                 .ok()
                 .filter(|roots| !roots.is_empty());
 
-            builder = builder
-                .tls_certs_only(roots.ok_or("the key ca.crt of the Secret needs certificates in PEM")?);
+            builder = builder.tls_certs_only(roots.ok_or(DeliveryError::InvalidRoots)?);
         } else if self.url.scheme() == "http" && proxies.urls().next().is_none() {
             // A host without any CA can still send this request.
             builder = builder.tls_certs_only([]);
         }
 
-        proxies.apply(builder).map_err(|error| error.to_string())
+        proxies.apply(builder).map_err(DeliveryError::Proxy)
     }
 
     /// The endpoints, if the host is a Service. A server's host does not use the DNS of the cluster.
-    async fn endpoints(&self, client: &Client, domain: &str) -> Result<Vec<SocketAddr>, String> {
+    async fn endpoints(&self, client: &Client, domain: &str) -> Result<Vec<SocketAddr>, DeliveryError> {
         let host = self.host().trim_end_matches('.');
         let host = host.strip_suffix(&format!(".{domain}")).unwrap_or(host);
 
@@ -256,13 +291,14 @@ impl ReceiverEndpoint {
             &format!("/api/v1/namespaces/{namespace}/services/{name}"),
             "",
         )
-        .await?;
+        .await
+        .map_err(DeliveryError::ReadService)?;
 
         let port = items(&service["spec"]["ports"])
             .iter()
             .find(|port| port["port"].as_u64() == Some(number.into()));
 
-        let port = port.ok_or_else(|| format!("the Service has no port {number}"))?;
+        let port = port.ok_or(DeliveryError::NoSuchPort(number))?;
         let path = format!("/apis/discovery.k8s.io/v1/namespaces/{namespace}/endpointslices");
 
         let slices = read(
@@ -270,12 +306,13 @@ impl ReceiverEndpoint {
             &path,
             &format!("&labelSelector=kubernetes.io/service-name%3D{name}"),
         )
-        .await?;
+        .await
+        .map_err(DeliveryError::ReadService)?;
 
         let serving = serving(items(&slices["items"]), text(&port["name"]));
 
         if serving.is_empty() {
-            Err("the Service has no ready endpoint".to_owned())
+            Err(DeliveryError::NoEndpoint)
         } else {
             Ok(serving)
         }
@@ -340,13 +377,8 @@ fn format_of(url: &Url) -> NotificationFormat {
 }
 
 /// The last cause of an error says most.
-fn causes(error: reqwest::Error) -> String {
-    if error.is_timeout() {
-        return format!("it does not answer within {REQUEST_MAX:?}");
-    }
-
-    let error = error.without_url();
-    let chain = std::iter::successors(Some(&error as &dyn Error), |error| (*error).source());
+fn root_cause(error: &reqwest::Error) -> String {
+    let chain = std::iter::successors(Some(error as &dyn Error), |error| (*error).source());
     chain.last().map(ToString::to_string).unwrap_or_default()
 }
 

@@ -29,6 +29,15 @@ pub(super) struct DeliveryLog {
     unsaved: BTreeMap<AlertId, Option<Alert>>,
 }
 
+/// Why a ConfigMap was not written. After a timeout, the write may still happen.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum WriteError {
+    #[error("the write has timed out")]
+    TimedOut,
+    #[error("{}", controller_runtime::failure::message(.0))]
+    Api(kube::Error),
+}
+
 pub(super) fn key(name: &str) -> Key {
     Key::new("configmaps", "kube-system", name)
 }
@@ -46,7 +55,7 @@ pub(super) async fn write(
     name: &str,
     data: Value,
     revision: Option<u64>,
-) -> Result<(), String> {
+) -> Result<(), WriteError> {
     let mut object =
         json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}, "data": data});
 
@@ -60,11 +69,9 @@ pub(super) async fn write(
 
     let written = tokio::time::timeout(WRITE_MAX, writing)
         .await
-        .map_err(|_| "the write has timed out")?;
+        .map_err(|_| WriteError::TimedOut)?;
 
-    written
-        .map(drop)
-        .map_err(|error| controller_runtime::failure::message(&error))
+    written.map(drop).map_err(WriteError::Api)
 }
 
 impl DeliveryLog {
@@ -185,7 +192,10 @@ impl DeliveryLog {
                 self.unsaved.clear();
                 self.keep().await;
             }
-            Err(error) => tracing::debug!(error, "cannot record the notifications, retrying"),
+            Err(error) => tracing::debug!(
+                error = error.to_string(),
+                "cannot record the notifications, retrying"
+            ),
         }
     }
 }

@@ -67,7 +67,10 @@ impl Notifier {
         let data = json!({RESULTS: json!(outcomes).to_string()});
 
         if let Err(error) = ledger::write(&self.client, NAME, data, Some(revision)).await {
-            tracing::warn!(error, "cannot record the result of a test of the notifications");
+            tracing::warn!(
+                error = error.to_string(),
+                "cannot record the result of a test of the notifications"
+            );
         }
     }
 

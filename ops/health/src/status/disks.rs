@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::advice::{ServerSelector, quoted, span};
 use super::cached::{CachedValue, on_thread};
 use super::catalog::FindingName;
+use super::error::FactError;
 use super::finding::HealthFinding;
 use kontiki_cluster::disk_space::{FreeSpaceTrend, lacks_bytes, lacks_inodes};
 
@@ -47,18 +48,18 @@ pub(super) struct ServerDisk {
 #[derive(Clone, Default)]
 pub(super) struct DiskGauge {
     trend: Arc<Mutex<FreeSpaceTrend>>,
-    measured: CachedValue<Result<ServerDisk, String>>,
+    measured: CachedValue<Result<ServerDisk, FactError>>,
 }
 
 impl DiskGauge {
     /// Measures the file system of a directory, which need not exist yet, and keeps a sample if one is due.
-    pub(super) async fn measure(&self, usage: &'static str, dir: &Path) -> Result<ServerDisk, String> {
+    pub(super) async fn measure(&self, usage: &'static str, dir: &Path) -> Result<ServerDisk, FactError> {
         let compute = || {
             let trend = self.trend.clone();
             let dir = dir.to_owned();
 
             on_thread(move || {
-                let mut disk = measured(usage, &dir).map_err(|error| error.to_string())?;
+                let mut disk = measured(usage, &dir)?;
                 let mut trend = trend.lock().unwrap_or_else(PoisonError::into_inner);
 
                 disk.full_in_seconds =
@@ -70,13 +71,10 @@ impl DiskGauge {
 
         let measuring = tokio::time::timeout(MEASURING_MAX, self.measured.get(Duration::ZERO, compute));
 
-        let late = || {
-            Err(format!(
-                "the file system has not answered within {MEASURING_MAX:?}"
-            ))
-        };
-
-        measuring.await.ok().flatten().unwrap_or_else(late)
+        match measuring.await {
+            Ok(Some(measured)) => measured,
+            Ok(None) | Err(_) => Err(FactError::DiskTimedOut(MEASURING_MAX)),
+        }
     }
 }
 

@@ -6,6 +6,7 @@ use kontiki_backup::request::BackupReport;
 
 use super::advice::{LOG, RECOVER};
 use super::catalog::{ClusterHealth, FindingName};
+use super::error::FactError;
 use super::finding::{HealthFinding, merged};
 use super::served::ObjectInspection;
 use super::servers::MemberFacts;
@@ -34,7 +35,7 @@ pub(super) struct ClusterFacts {
 pub(super) struct ApiFacts {
     pub(super) inspection: ObjectInspection,
     /// The files in the directories `manifests` of all servers.
-    pub(super) manifests: Result<Vec<ManifestStatus>, String>,
+    pub(super) manifests: Result<Vec<ManifestStatus>, FactError>,
     pub(super) writers: Vec<HealthFinding>,
 }
 

@@ -21,6 +21,7 @@ use super::backups::BackupLister;
 use super::cached::{CachedValue, on_thread};
 use super::catalog::FindingName;
 use super::disks::{self, DiskGauge, ServerDisk};
+use super::error::FactError;
 use super::finding::HealthFinding;
 use super::storage::{self, DataDirChecks};
 use super::summary::ServerSummary;
@@ -62,8 +63,8 @@ pub(super) struct ServerChecks {
     backup_disk: DiskGauge,
     files: CachedValue<Vec<HealthFinding>>,
     key_file: CachedValue<Option<HealthFinding>>,
-    certificates: CachedValue<Result<Vec<ListedCertificate>, String>>,
-    unreadable: CachedValue<Result<Value, String>>,
+    certificates: CachedValue<Result<Vec<ListedCertificate>, FactError>>,
+    unreadable: CachedValue<Result<Value, FactError>>,
     /// When this server started, and the number of its recent crashes.
     started: OnceLock<(Instant, usize)>,
     pub(super) notification_failure: Mutex<Option<(String, String)>>,
@@ -219,7 +220,7 @@ impl ServerChecks {
     /// The certificates on the disk, the next to expire first. It blocks.
     pub(super) fn certificates(
         &self,
-    ) -> impl FnOnce() -> Result<Vec<ListedCertificate>, String> + Send + use<> {
+    ) -> impl FnOnce() -> Result<Vec<ListedCertificate>, FactError> + Send + use<> {
         let dir = self.parts.dir.clone();
 
         move || {
@@ -227,7 +228,7 @@ impl ServerChecks {
                 certificates::of_server(&dir, Timestamp::now())
             });
 
-            listed.map_err(|failure| failure.summary())
+            listed.map_err(FactError::Certificates)
         }
     }
 
@@ -241,17 +242,12 @@ impl ServerChecks {
 
     /// These pages of the API server need no quorum.
     async fn ask_api(&self, server: &ServerSelector, client: &kube::Client) -> ServerFacts {
-        let late = || format!("no answer within {CHECK_MAX:?}");
+        let late = || FactError::ApiTimedOut(CHECK_MAX);
 
         let get = |path: &'static str| {
             let client = controller_runtime::Client::new(client.clone());
 
-            async move {
-                client
-                    .get_path::<Value>(path)
-                    .await
-                    .map_err(|error| controller_runtime::failure::message(&error))
-            }
+            async move { client.get_path::<Value>(path).await.map_err(FactError::from) }
         };
 
         let in_time = async |path| {
@@ -274,7 +270,7 @@ impl ServerChecks {
             .collect();
 
         let mut checked =
-            |check, report: Result<Value, String>, evaluate: &dyn Fn(&Value) -> Vec<HealthFinding>| {
+            |check, report: Result<Value, FactError>, evaluate: &dyn Fn(&Value) -> Vec<HealthFinding>| {
                 findings.extend(
                     report
                         .as_ref()
@@ -355,7 +351,7 @@ impl ServerChecks {
             self.key_file.recent(max_age, CHECK_MAX, key_file),
         );
 
-        let late = format!("no result within {CHECK_MAX:?}");
+        let late = FactError::CheckTimedOut(CHECK_MAX);
         let mut found = files.unwrap_or_else(|| vec![server.unchecked("the files", &late)]);
 
         let is_explained = found
@@ -416,7 +412,7 @@ impl ServerChecks {
         (Some(listed.report), disk, found)
     }
 
-    async fn backup_disk(&self, schedule: Option<&BackupSchedule>) -> Option<Result<ServerDisk, String>> {
+    async fn backup_disk(&self, schedule: Option<&BackupSchedule>) -> Option<Result<ServerDisk, FactError>> {
         let dir = schedule
             .map(|schedule| &schedule.directory)
             .filter(|dir| !is_url(dir))?;

@@ -18,6 +18,7 @@ use values::metrics::MetricsPage;
 
 use super::backups::LISTED_AGE_MAX;
 use super::cached::CachedValue;
+use super::error::FactError;
 use super::facts::{ApiFacts, ClusterFacts, ClusterStatus};
 use super::finding::HealthFinding;
 use super::own::{CONTACT_MAX, ServerChecks, ServerFacts, ServerParts};
@@ -344,8 +345,8 @@ impl HealthReporter {
         );
 
         let manifests = match manifests {
-            Ok(read) => read.map_err(|error| controller_runtime::failure::message(&error)),
-            Err(_) => Err(format!("no answer within {MANIFESTS_WAIT_MAX:?}")),
+            Ok(read) => read.map_err(FactError::from),
+            Err(_) => Err(FactError::ApiTimedOut(MANIFESTS_WAIT_MAX)),
         };
 
         Some(ApiFacts {

@@ -11,6 +11,7 @@ use super::advice::{ServerSelector, arguments, subject};
 use super::cached::{CachedValue, on_thread};
 use super::catalog::FindingName;
 use super::disks::{self, DiskGauge, ServerDisk};
+use super::error::FactError;
 use super::finding::HealthFinding;
 
 /// A sync of the log this recent replaces a probe, unless it was slow.
@@ -30,7 +31,7 @@ const OBJECTS_MAX: usize = 50;
 #[derive(Clone, Default)]
 pub(super) struct DataDirChecks {
     pub(super) gauge: DiskGauge,
-    synced: CachedValue<Result<Option<Duration>, String>>,
+    synced: CachedValue<Result<Option<Duration>, FactError>>,
 }
 
 impl DataDirChecks {
@@ -144,22 +145,22 @@ impl DataDirChecks {
             )
         };
 
-        let mut vitals = store.vitals().recent_disk();
+        let mut recent_disk = store.vitals().recent_disk();
 
         // The finding about the full disk names this, and has the right advice.
         let no_space = io::Error::from(nix::errno::Errno::ENOSPC).to_string();
 
-        vitals
+        recent_disk
             .failure
             .take_if(|failure| failure.contains(&no_space) && store.full_disk().is_some());
 
-        if let Some(pending) = vitals.pending.filter(|pending| *pending >= SYNC_WAIT_MAX) {
+        if let Some(pending) = recent_disk.pending.filter(|pending| *pending >= SYNC_WAIT_MAX) {
             return Some(slow(format!("a sync has not ended for {} s", pending.as_secs())));
         }
 
         let is_fast = |(age, took): &(Duration, Duration)| *age < SYNC_AGE_MAX && !disks::is_slow(*took);
 
-        if vitals.failure.is_none() && vitals.syncs.last().is_some_and(is_fast) {
+        if recent_disk.failure.is_none() && recent_disk.syncs.last().is_some_and(is_fast) {
             return None;
         }
 
@@ -169,14 +170,14 @@ impl DataDirChecks {
             on_thread(move || match disks::slow_sync(&dir) {
                 // The findings about the space name this.
                 Err(error) if error.kind() == io::ErrorKind::StorageFull => Ok(None),
-                result => result.map_err(|error| error.to_string()),
+                result => result.map_err(FactError::from),
             })
         };
 
         match tokio::time::timeout(PROBE_WAIT_MAX, self.synced.get(SYNC_AGE_MAX, probe)).await {
             // The error of the probe says more than that of the engine.
-            Ok(Some(Err(error))) => Some(failing(&error)),
-            _ if vitals.failure.is_some() => vitals.failure.as_deref().map(failing),
+            Ok(Some(Err(error))) => Some(failing(&error.to_string())),
+            _ if recent_disk.failure.is_some() => recent_disk.failure.as_deref().map(failing),
             Ok(Some(Ok(took))) => {
                 took.map(|took| slow(format!("each sync takes {} ms or more", took.as_millis())))
             }

@@ -52,7 +52,7 @@ pub struct CisTarget<'a> {
     /// The settings from the configuration files and the environment.
     pub settings: &'a HostSettings,
     /// The setting of the cluster, or why it cannot be read.
-    pub extends_tokens: Result<bool, String>,
+    pub extends_tokens: Result<bool, command::failure::Failure>,
 }
 
 /// The result of one way to answer, with the problem.
@@ -192,7 +192,10 @@ impl CisTarget<'_> {
             "audit" => Ok(self.value("no-audit") != Some("true")),
             "audit-files" => Ok(at_least("audit-log-maxbackup", 10)),
             "audit-size" => Ok(at_least("audit-log-maxsize", 100)),
-            "tokens" => self.extends_tokens.clone().map(|extends| !extends),
+            "tokens" => match &self.extends_tokens {
+                Ok(extends) => Ok(!extends),
+                Err(failure) => Err(failure.summary()),
+            },
             "authorizers" => self.value("authorization-config").map_or(Ok(true), |file| {
                 let modes = apiserver::read_authorizers(Path::new(file))
                     .map_err(|error| error.to_string())?

@@ -161,8 +161,17 @@ fn entries(text: &str) -> impl Iterator<Item = (&str, String)> {
         .filter(move |(name, _)| name.starts_with("kontiki") && is_plain(name))
 }
 
+/// The reason why a file SHA256SUMS does not describe one release.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+enum ChecksumsError {
+    #[error("its SHA256SUMS lists no archive")]
+    NoArchive,
+    #[error("its SHA256SUMS lists several versions")]
+    SeveralVersions,
+}
+
 /// The version and the checksums of the archives in the text of SHA256SUMS.
-fn archives(text: &str) -> Result<(String, BTreeMap<String, String>), &'static str> {
+fn archives(text: &str) -> Result<(String, BTreeMap<String, String>), ChecksumsError> {
     let mut versions: BTreeMap<String, BTreeMap<String, String>> = BTreeMap::new();
 
     for (name, sum) in entries(text) {
@@ -178,12 +187,12 @@ fn archives(text: &str) -> Result<(String, BTreeMap<String, String>), &'static s
         }
     }
 
-    let first = versions.pop_first().ok_or("its SHA256SUMS lists no archive")?;
+    let first = versions.pop_first().ok_or(ChecksumsError::NoArchive)?;
 
     if versions.is_empty() {
         Ok(first)
     } else {
-        Err("its SHA256SUMS lists several versions")
+        Err(ChecksumsError::SeveralVersions)
     }
 }
 
@@ -284,12 +293,14 @@ mod tests {
         assert!(
             archives(&format!("{text}00  kontiki-2.0.0-amd64.tar.gz"))
                 .unwrap_err()
+                .to_string()
                 .contains("several")
         );
 
         assert!(
             archives("00  kontiki\n00  kontiki-../../1-amd64.tar.gz")
                 .unwrap_err()
+                .to_string()
                 .contains("no archive")
         );
     }

@@ -58,6 +58,21 @@ enum EncryptionProvider {
     Secretbox,
 }
 
+/// The reason why a file cannot be used as an EncryptionConfiguration.
+#[derive(Debug, thiserror::Error)]
+enum ConfigurationError {
+    #[error("its kind is not EncryptionConfiguration")]
+    WrongKind,
+    #[error("the key {key} of {provider} is not base64 of {sizes:?} bytes")]
+    InvalidKey {
+        key: String,
+        provider: &'static str,
+        sizes: &'static [usize],
+    },
+    #[error("an item of resources has no provider")]
+    NoProvider,
+}
+
 pub(crate) fn is_encrypted(value: &[u8]) -> bool {
     value.starts_with(PREFIX.as_bytes())
 }
@@ -65,18 +80,19 @@ pub(crate) fn is_encrypted(value: &[u8]) -> bool {
 impl EncryptionConfiguration {
     /// Reads a file of YAML or JSON.
     pub fn read(path: &Path) -> Result<Self, Failure> {
-        let tree = apiserver::read_yaml(path).map_err(|error| with_causes(&error));
-
-        tree.and_then(|tree| Self::of(&tree)).map_err(|why| {
+        let unusable = |why: String| {
             Failure::new(FailureCode::Usage, format!("cannot use {}", path.display()))
                 .why(why)
                 .fix("pass the file that kube-apiserver has as --encryption-provider-config")
-        })
+        };
+
+        let tree = apiserver::read_yaml(path).map_err(|error| unusable(with_causes(&error)))?;
+        Self::of(&tree).map_err(|error| unusable(error.to_string()))
     }
 
-    fn of(tree: &Value) -> Result<Self, String> {
+    fn of(tree: &Value) -> Result<Self, ConfigurationError> {
         if tree["kind"] != "EncryptionConfiguration" {
-            return Err("its kind is not EncryptionConfiguration".to_owned());
+            return Err(ConfigurationError::WrongKind);
         }
 
         list_at(tree, "resources")
@@ -203,7 +219,7 @@ impl EncryptionConfiguration {
 }
 
 impl ResourceConfiguration {
-    fn of(tree: &Value) -> Result<Self, String> {
+    fn of(tree: &Value) -> Result<Self, ConfigurationError> {
         let providers = list_at(tree, "providers");
         let mut keys = Vec::new();
 
@@ -225,8 +241,11 @@ impl ResourceConfiguration {
                     .ok()
                     .filter(|secret| sizes.contains(&secret.len()));
 
-                let secret = secret
-                    .ok_or_else(|| format!("the key {id} of {name} is not base64 of {sizes:?} bytes"))?;
+                let secret = secret.ok_or_else(|| ConfigurationError::InvalidKey {
+                    key: id.to_owned(),
+                    provider: name,
+                    sizes,
+                })?;
 
                 keys.push(ProviderKey {
                     provider,
@@ -245,7 +264,7 @@ impl ResourceConfiguration {
 
         let first = first
             .map(|(name, _)| name.clone())
-            .ok_or("an item of resources has no provider")?;
+            .ok_or(ConfigurationError::NoProvider)?;
 
         Ok(Self {
             resources: strings_at(tree, "resources")

@@ -80,12 +80,9 @@ impl K3sOptions {
         let mut all = Vec::new();
 
         for path in &paths {
-            let text = std::fs::read_to_string(path).map_err(|error| error.to_string());
-
-            all.extend(
-                text.and_then(|text| mappings(&text))
-                    .map_err(|why| refused(path, why))?,
-            );
+            let text = std::fs::read_to_string(path).map_err(|error| refused(path, error.to_string()))?;
+            let of_file = mappings(&text).map_err(|error| refused(path, error.to_string()))?;
+            all.extend(of_file);
         }
 
         Ok(Self::of_mappings(&all))
@@ -251,9 +248,19 @@ fn additions(folder: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(paths)
 }
 
+/// The reason why a file is not a configuration of k3s.
+#[derive(Debug, thiserror::Error)]
+enum DocumentError {
+    /// The message of the YAML parser.
+    #[error("{0}")]
+    Syntax(String),
+    #[error("it does not contain keys with values")]
+    NotMapping,
+}
+
 /// The first document of a file, with one mapping for each key, because k3s accepts a key more than once and follows their
 /// order. A document that cannot be divided so, such as one with anchors, is one mapping.
-fn mappings(text: &str) -> Result<Vec<Value>, String> {
+fn mappings(text: &str) -> Result<Vec<Value>, DocumentError> {
     let text = text.trim_start_matches('\u{feff}');
     let mut parts = Vec::<String>::new();
 
@@ -269,13 +276,19 @@ fn mappings(text: &str) -> Result<Vec<Value>, String> {
         }
     }
 
-    let mapping = |text: &String| match apiserver::documents(text)?.into_iter().next().unwrap_or_default() {
-        keys @ (Value::Object(_) | Value::Null) => Ok(keys),
-        _ => Err("it does not contain keys with values".to_owned()),
-    };
+    match parts.iter().map(|part| mapping(part)).collect() {
+        Ok(divided) => Ok(divided),
+        Err(_) => Ok(vec![mapping(text)?]),
+    }
+}
 
-    let divided: Result<Vec<Value>, String> = parts.iter().map(mapping).collect();
-    divided.or_else(|_| mapping(&text.to_owned()).map(|whole| vec![whole]))
+fn mapping(text: &str) -> Result<Value, DocumentError> {
+    let documents = apiserver::documents(text).map_err(DocumentError::Syntax)?;
+
+    match documents.into_iter().next().unwrap_or_default() {
+        keys @ (Value::Object(_) | Value::Null) => Ok(keys),
+        _ => Err(DocumentError::NotMapping),
+    }
 }
 
 /// The flag that a variable such as `K3S_NODE_NAME` stands for. An unknown variable keeps its name.

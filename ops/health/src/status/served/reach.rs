@@ -123,8 +123,8 @@ async fn failure(client: &kube::Client, node: &str) -> Option<String> {
     let mut last = format!("no response within {ANSWER_MAX:?}");
 
     let asking = async {
-        while let Err(why) = ask(client, node).await {
-            last = why;
+        while let Err(error) = ask(client, node).await {
+            last = error.to_string();
             tokio::time::sleep(RETRY).await;
         }
     };
@@ -133,12 +133,26 @@ async fn failure(client: &kube::Client, node: &str) -> Option<String> {
     has_failed.then_some(last)
 }
 
-async fn ask(client: &kube::Client, node: &str) -> Result<(), String> {
+/// Why one request for the health endpoint of an agent has failed.
+#[derive(Debug, thiserror::Error)]
+enum ProbeError {
+    #[error(transparent)]
+    Build(http::Error),
+    #[error(transparent)]
+    Send(kube::Error),
+    /// The message of the Status with which the API server has answered.
+    #[error("{0}")]
+    Refused(String),
+    #[error("status {0}")]
+    Status(http::StatusCode),
+}
+
+async fn ask(client: &kube::Client, node: &str) -> Result<(), ProbeError> {
     let request =
         http::Request::get(NODES.path("", node, "proxy") + "/healthz").body(kube::client::Body::empty());
 
-    let response = client.send(request.map_err(|error| error.to_string())?).await;
-    let (head, body) = response.map_err(|error| error.to_string())?.into_parts();
+    let response = client.send(request.map_err(ProbeError::Build)?).await;
+    let (head, body) = response.map_err(ProbeError::Send)?.into_parts();
 
     // The node decides how long its response is.
     let body = Limited::new(body, BODY_BYTES_MAX)
@@ -155,9 +169,10 @@ async fn ask(client: &kube::Client, node: &str) -> Result<(), String> {
         .and_then(|body| serde_json::from_slice(&body).ok())
         .unwrap_or_default();
 
-    Err(status["message"]
-        .as_str()
-        .map_or_else(|| format!("status {}", head.status), str::to_owned))
+    match status["message"].as_str() {
+        Some(message) => Err(ProbeError::Refused(message.to_owned())),
+        None => Err(ProbeError::Status(head.status)),
+    }
 }
 
 #[cfg(test)]
