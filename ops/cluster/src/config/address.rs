@@ -222,43 +222,67 @@ mod tests {
         text.parse().expect("an address")
     }
 
-    /// Compares the addresses that are chosen for `BIND ADVERTISE [NODE]` with `advertise kubeconfig node [inner]`. `-` is an
-    /// address that is not given, and `::+` the wildcard address of IPv6 that includes IPv4.
-    fn check(host: &HostAddresses, given: &str, expected: &str) {
-        let (bind, advertise) = given.split_once(' ').expect("two addresses");
+    /// The flags of a server that concern its addresses.
+    #[derive(Debug)]
+    struct Flags {
+        bind: IpAddr,
+        is_dual: bool,
+        advertise: Option<IpAddr>,
+        node: Option<IpAddr>,
+    }
 
-        let (advertise, node) = advertise
-            .split_once(' ')
-            .map_or((advertise, None), |(first, node)| (first, Some(ip(node))));
+    fn bind(address: &str) -> Flags {
+        Flags {
+            bind: ip(address),
+            is_dual: false,
+            advertise: None,
+            node: None,
+        }
+    }
 
+    fn bind_dual_stack(address: &str) -> Flags {
+        Flags {
+            is_dual: true,
+            ..bind(address)
+        }
+    }
+
+    impl Flags {
+        fn advertise(mut self, address: &str) -> Self {
+            self.advertise = Some(ip(address));
+            self
+        }
+
+        fn node(mut self, address: &str) -> Self {
+            self.node = Some(ip(address));
+            self
+        }
+    }
+
+    fn check(host: &HostAddresses, given: Flags, expected: &str) {
         let bound = ListenScope {
-            address: ip(bind.trim_end_matches('+')),
-            is_dual: bind.ends_with('+'),
+            address: given.bind,
+            is_dual: given.is_dual,
         };
 
-        let advertise = (advertise != "-").then(|| ip(advertise));
+        let chosen = match ServerAddresses::choose(bound, given.advertise, given.node, host) {
+            Ok(ServerAddresses {
+                advertise,
+                public,
+                node,
+                inner,
+            }) => {
+                let mut text = format!("advertise {advertise}, public {public}, node {node}");
+                if let Some(inner) = inner {
+                    text += &format!(", inner {inner}");
+                }
 
-        let chosen = match ServerAddresses::choose(bound, advertise, node, host) {
-            Ok(ServerAddresses {
-                advertise,
-                public,
-                node,
-                inner: None,
-            }) => {
-                format!("{advertise} {public} {node}")
-            }
-            Ok(ServerAddresses {
-                advertise,
-                public,
-                node,
-                inner: Some(inner),
-            }) => {
-                format!("{advertise} {public} {node} {inner}")
+                text
             }
             Err(failure) => format!("exit code {}", failure.code()),
         };
 
-        assert_eq!(chosen, expected, "{given}");
+        assert_eq!(chosen, expected, "{given:?}");
     }
 
     #[test]
@@ -292,36 +316,93 @@ mod tests {
         };
 
         for (given, expected) in [
-            ("0.0.0.0 -", "10.0.0.5 10.0.0.5 10.0.0.5"),
-            ("0.0.0.0 10.1.0.5", "10.1.0.5 10.1.0.5 10.1.0.5"),
-            ("0.0.0.0 127.0.0.1", "127.0.0.1 127.0.0.1 10.0.0.5"),
-            ("0.0.0.0 - 10.1.0.5", "10.1.0.5 10.1.0.5 10.1.0.5"),
-            ("0.0.0.0 10.0.0.5 10.1.0.5", "10.0.0.5 10.0.0.5 10.1.0.5"),
-            ("10.0.0.5 - 10.1.0.5", "10.0.0.5 10.0.0.5 10.1.0.5"),
-            ("0.0.0.0 - 203.0.113.9", "exit code 2"),
-            // The address of a NAT device, and one of the other family.
-            ("0.0.0.0 203.0.113.9", "203.0.113.9 127.0.0.1 10.0.0.5 10.0.0.5"),
             (
-                "0.0.0.0 203.0.113.9 10.1.0.5",
-                "203.0.113.9 127.0.0.1 10.1.0.5 10.1.0.5",
+                bind("0.0.0.0"),
+                "advertise 10.0.0.5, public 10.0.0.5, node 10.0.0.5",
             ),
-            ("10.1.0.5 203.0.113.9", "203.0.113.9 10.1.0.5 10.1.0.5 10.1.0.5"),
-            ("127.0.0.1 203.0.113.9", "203.0.113.9 127.0.0.1 10.0.0.5"),
-            ("0.0.0.0 fd00::5", "fd00::5 127.0.0.1 fd00::5"),
-            ("127.0.0.1 -", "127.0.0.1 127.0.0.1 10.0.0.5"),
-            ("127.0.0.1 10.0.0.5", "10.0.0.5 127.0.0.1 10.0.0.5"),
-            ("10.1.0.5 -", "10.1.0.5 10.1.0.5 10.1.0.5"),
-            ("10.1.0.5 10.0.0.5", "10.0.0.5 10.1.0.5 10.0.0.5"),
-            (":: -", "fd00::5 fd00::5 fd00::5"),
-            (":: 10.0.0.5", "10.0.0.5 ::1 10.0.0.5"),
-            ("::+ -", "10.0.0.5 10.0.0.5 10.0.0.5"),
-            ("::+ fd00::5", "fd00::5 fd00::5 fd00::5"),
-            ("::+ 203.0.113.9", "203.0.113.9 127.0.0.1 10.0.0.5 10.0.0.5"),
-            ("::1 -", "::1 ::1 fd00::5"),
-            ("fd00::5 -", "fd00::5 fd00::5 fd00::5"),
-            ("fd00::5 10.0.0.5", "10.0.0.5 fd00::5 10.0.0.5"),
-            ("0.0.0.0 0.0.0.0", "exit code 2"),
-            ("0.0.0.0 ::", "exit code 2"),
+            (
+                bind("0.0.0.0").advertise("10.1.0.5"),
+                "advertise 10.1.0.5, public 10.1.0.5, node 10.1.0.5",
+            ),
+            (
+                bind("0.0.0.0").advertise("127.0.0.1"),
+                "advertise 127.0.0.1, public 127.0.0.1, node 10.0.0.5",
+            ),
+            (
+                bind("0.0.0.0").node("10.1.0.5"),
+                "advertise 10.1.0.5, public 10.1.0.5, node 10.1.0.5",
+            ),
+            (
+                bind("0.0.0.0").advertise("10.0.0.5").node("10.1.0.5"),
+                "advertise 10.0.0.5, public 10.0.0.5, node 10.1.0.5",
+            ),
+            (
+                bind("10.0.0.5").node("10.1.0.5"),
+                "advertise 10.0.0.5, public 10.0.0.5, node 10.1.0.5",
+            ),
+            (bind("0.0.0.0").node("203.0.113.9"), "exit code 2"),
+            // The address of a NAT device, and one of the other family.
+            (
+                bind("0.0.0.0").advertise("203.0.113.9"),
+                "advertise 203.0.113.9, public 127.0.0.1, node 10.0.0.5, inner 10.0.0.5",
+            ),
+            (
+                bind("0.0.0.0").advertise("203.0.113.9").node("10.1.0.5"),
+                "advertise 203.0.113.9, public 127.0.0.1, node 10.1.0.5, inner 10.1.0.5",
+            ),
+            (
+                bind("10.1.0.5").advertise("203.0.113.9"),
+                "advertise 203.0.113.9, public 10.1.0.5, node 10.1.0.5, inner 10.1.0.5",
+            ),
+            (
+                bind("127.0.0.1").advertise("203.0.113.9"),
+                "advertise 203.0.113.9, public 127.0.0.1, node 10.0.0.5",
+            ),
+            (
+                bind("0.0.0.0").advertise("fd00::5"),
+                "advertise fd00::5, public 127.0.0.1, node fd00::5",
+            ),
+            (
+                bind("127.0.0.1"),
+                "advertise 127.0.0.1, public 127.0.0.1, node 10.0.0.5",
+            ),
+            (
+                bind("127.0.0.1").advertise("10.0.0.5"),
+                "advertise 10.0.0.5, public 127.0.0.1, node 10.0.0.5",
+            ),
+            (
+                bind("10.1.0.5"),
+                "advertise 10.1.0.5, public 10.1.0.5, node 10.1.0.5",
+            ),
+            (
+                bind("10.1.0.5").advertise("10.0.0.5"),
+                "advertise 10.0.0.5, public 10.1.0.5, node 10.0.0.5",
+            ),
+            (bind("::"), "advertise fd00::5, public fd00::5, node fd00::5"),
+            (
+                bind("::").advertise("10.0.0.5"),
+                "advertise 10.0.0.5, public ::1, node 10.0.0.5",
+            ),
+            (
+                bind_dual_stack("::"),
+                "advertise 10.0.0.5, public 10.0.0.5, node 10.0.0.5",
+            ),
+            (
+                bind_dual_stack("::").advertise("fd00::5"),
+                "advertise fd00::5, public fd00::5, node fd00::5",
+            ),
+            (
+                bind_dual_stack("::").advertise("203.0.113.9"),
+                "advertise 203.0.113.9, public 127.0.0.1, node 10.0.0.5, inner 10.0.0.5",
+            ),
+            (bind("::1"), "advertise ::1, public ::1, node fd00::5"),
+            (bind("fd00::5"), "advertise fd00::5, public fd00::5, node fd00::5"),
+            (
+                bind("fd00::5").advertise("10.0.0.5"),
+                "advertise 10.0.0.5, public fd00::5, node 10.0.0.5",
+            ),
+            (bind("0.0.0.0").advertise("0.0.0.0"), "exit code 2"),
+            (bind("0.0.0.0").advertise("::"), "exit code 2"),
         ] {
             check(&host, given, expected);
         }
@@ -334,14 +415,22 @@ mod tests {
             all: vec![ip("127.0.0.1"), ip("10.0.0.5")],
         };
 
-        check(&host, "0.0.0.0 -", "10.0.0.5 10.0.0.5 10.0.0.5");
+        check(
+            &host,
+            bind("0.0.0.0"),
+            "advertise 10.0.0.5, public 10.0.0.5, node 10.0.0.5",
+        );
 
         let alone = HostAddresses {
             outgoing: Vec::new(),
             all: vec![ip("127.0.0.1")],
         };
 
-        check(&alone, "0.0.0.0 -", "exit code 4");
-        check(&alone, "127.0.0.1 -", "127.0.0.1 127.0.0.1 127.0.0.1");
+        check(&alone, bind("0.0.0.0"), "exit code 4");
+        check(
+            &alone,
+            bind("127.0.0.1"),
+            "advertise 127.0.0.1, public 127.0.0.1, node 127.0.0.1",
+        );
     }
 }

@@ -304,80 +304,154 @@ mod tests {
         Alert::new(id, "what", "fix", Timestamp::UNIX_EPOCH)
     }
 
-    /// Each round has the subjects that are found, `?` if they cannot be checked, `!` if the receiver is down, and `^` if another
-    /// server takes over. Returns what the receiver gets in each round.
-    fn play(rounds: &[&str]) -> Vec<String> {
+    /// One evaluation of the cluster.
+    #[derive(Clone, Default)]
+    struct Evaluation {
+        found: Vec<Alert>,
+        is_unchecked: bool,
+        is_receiver_down: bool,
+        is_on_new_leader: bool,
+    }
+
+    /// An evaluation with a finding for each word.
+    fn finds(subjects: &str) -> Evaluation {
+        Evaluation {
+            found: subjects.split_whitespace().map(alert).collect(),
+            ..Evaluation::default()
+        }
+    }
+
+    impl Evaluation {
+        fn unchecked(mut self) -> Self {
+            self.is_unchecked = true;
+            self
+        }
+
+        fn receiver_down(mut self) -> Self {
+            self.is_receiver_down = true;
+            self
+        }
+
+        fn on_new_leader(mut self) -> Self {
+            self.is_on_new_leader = true;
+            self
+        }
+    }
+
+    /// Returns what the receiver gets after each evaluation.
+    fn play(evaluations: &[Evaluation]) -> Vec<String> {
         let mut tracker = AlertTracker::default();
         let mut sent = Alerts::new();
+        let mut received = Vec::new();
 
-        let step = |(number, round): (u32, &&str)| {
-            if round.contains('^') {
+        for (number, evaluation) in (0_u32..).zip(evaluations) {
+            if evaluation.is_on_new_leader {
                 tracker = AlertTracker::default();
             }
 
-            let found = round
-                .split(' ')
-                .filter(|word| word.starts_with(char::is_alphanumeric))
-                .map(alert)
-                .collect();
-
-            let is_checked = |_: &AlertId| !round.contains('?');
+            let is_checked = |_: &AlertId| !evaluation.is_unchecked;
 
             let message = tracker.plan(
                 &sent,
                 AlertEvaluation {
                     now: LASTING * number,
-                    found,
+                    found: evaluation.found.clone(),
                     is_checked: &is_checked,
                 },
             );
 
-            let mut got = String::new();
+            let mut got = Vec::new();
 
-            for alert in message.new.into_iter().filter(|_| !round.contains('!')) {
-                got += &format!("+{}", alert.id.subject);
-                sent.insert(alert.id.clone(), alert);
+            if !evaluation.is_receiver_down {
+                for alert in message.new {
+                    got.push(format!("new {}", alert.id.subject));
+                    sent.insert(alert.id.clone(), alert);
+                }
+
+                for alert in message.resolved {
+                    got.push(format!("resolved {}", alert.id.subject));
+                    sent.remove(&alert.id);
+                }
             }
 
-            for alert in message.resolved.into_iter().filter(|_| !round.contains('!')) {
-                got += &format!("-{}", alert.id.subject);
-                sent.remove(&alert.id);
-            }
+            received.push(got.join(", "));
+        }
 
-            got
-        };
-
-        (0..).zip(rounds).map(step).collect()
+        received
     }
 
     #[test]
     fn a_finding_is_sent_once_and_resolved_once() {
         assert_eq!(
-            play(&["a", "a b", "a", "a", "", "", ""]),
-            ["", "+a", "", "", "", "-a", ""]
+            play(&[
+                finds("a"),
+                finds("a b"),
+                finds("a"),
+                finds("a"),
+                finds(""),
+                finds(""),
+                finds("")
+            ]),
+            ["", "new a", "", "", "", "resolved a", ""]
         );
 
-        assert_eq!(play(&["a", "a", "", "a", "", "a"]), ["", "+a", "", "", "", ""]);
+        assert_eq!(
+            play(&[
+                finds("a"),
+                finds("a"),
+                finds(""),
+                finds("a"),
+                finds(""),
+                finds("a")
+            ]),
+            ["", "new a", "", "", "", ""]
+        );
     }
 
     #[test]
     fn another_server_neither_repeats_nor_forgets() {
-        assert_eq!(play(&["a b", "a b", "^ a", "a", "a"]), ["", "+a+b", "", "-b", ""]);
+        assert_eq!(
+            play(&[
+                finds("a b"),
+                finds("a b"),
+                finds("a").on_new_leader(),
+                finds("a"),
+                finds("a")
+            ]),
+            ["", "new a, new b", "", "resolved b", ""]
+        );
     }
 
     #[test]
     fn a_failed_check_resolves_nothing() {
         assert_eq!(
-            play(&["a", "a", "?", "?", "?", "", ""]),
-            ["", "+a", "", "", "", "", "-a"]
+            play(&[
+                finds("a"),
+                finds("a"),
+                finds("").unchecked(),
+                finds("").unchecked(),
+                finds("").unchecked(),
+                finds(""),
+                finds("")
+            ]),
+            ["", "new a", "", "", "", "", "resolved a"]
         );
     }
 
     #[test]
     fn a_receiver_that_was_down_gets_what_has_happened() {
         assert_eq!(
-            play(&["a", "! a", "!", "!", "", "", "!", ""]),
-            ["", "", "", "", "+a", "", "", "-a"]
+            play(&[
+                finds("a"),
+                finds("a").receiver_down(),
+                finds("").receiver_down(),
+                finds("").receiver_down(),
+                finds(""),
+                finds(""),
+                finds("").receiver_down(),
+                finds("")
+            ]),
+            ["", "", "", "", "new a", "", "", "resolved a"]
         );
     }
 
@@ -391,14 +465,14 @@ mod tests {
         };
 
         let got = play(&[
-            &flood(0),
-            &flood(0),
-            &flood(0),
-            &format!("{} {}", flood(500), flood(0)),
+            finds(&flood(0)),
+            finds(&flood(0)),
+            finds(&flood(0)),
+            finds(&format!("{} {}", flood(500), flood(0))),
         ]);
 
-        assert_eq!(got[1].matches('+').count(), OF_CLUSTER_MAX + 1);
-        assert!(got[1].ends_with("+others") && got[2..] == ["", ""], "{got:?}");
+        assert_eq!(got[1].matches("new ").count(), OF_CLUSTER_MAX + 1);
+        assert!(got[1].ends_with("new others") && got[2..] == ["", ""], "{got:?}");
     }
 
     #[test]
@@ -411,15 +485,23 @@ mod tests {
         };
 
         let later = format!("{} c/shop/db", lab(41));
-        let got = play(&[&[&*lab(40); 2][..], &[&*later; 70]].concat());
-        assert_eq!(got[1].matches('+').count(), OF_NAMESPACE_MAX + 1);
-        assert_eq!(got[2..].concat(), "+c/shop/db+others/lab/*");
+        let got = play(&[vec![finds(&lab(40)); 2], vec![finds(&later); 70]].concat());
+        assert_eq!(got[1].matches("new ").count(), OF_NAMESPACE_MAX + 1);
+
+        let afterwards: Vec<&str> = got[2..]
+            .iter()
+            .map(String::as_str)
+            .filter(|got| !got.is_empty())
+            .collect();
+        assert_eq!(afterwards.join(", "), "new c/shop/db, new others/lab/*");
     }
 
     #[test]
     fn a_namespace_that_keeps_breaking_things_is_heard_less() {
-        let rounds: Vec<_> = (0..340).map(|round| format!("c/lab/{}", round / 2)).collect();
-        let got = play(&rounds.iter().map(String::as_str).collect::<Vec<_>>()).concat();
-        assert_eq!(got.matches('+').count(), BUDGET.0 + 1);
+        let rounds: Vec<_> = (0..340)
+            .map(|round| finds(&format!("c/lab/{}", round / 2)))
+            .collect();
+        let got = play(&rounds).concat();
+        assert_eq!(got.matches("new ").count(), BUDGET.0 + 1);
     }
 }

@@ -385,14 +385,23 @@ mod tests {
     use json_tree::{Value, json};
 
     use super::*;
+    use Fault::{ClockAhead, Down, Lossy, Slow};
 
-    /// The servers a, b and c as one of them knows them. `a` leads. A fault names the caller and the called server, and then
-    /// `x` if the call fails, `s` if it is slow or `l` if it loses packets. One letter and `+` is a clock that is ahead.
-    fn servers(asked: char, faults: &str) -> MemberFacts {
-        let has = |fault: String| faults.split(' ').any(|one| one == fault);
-        let clock = |server: char| if has(format!("{server}+")) { 5000 } else { 0 };
+    /// A fault of a link names the caller first, and then the called server.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+    enum Fault {
+        Down(char, char),
+        Slow(char, char),
+        Lossy(char, char),
+        ClockAhead(char),
+    }
 
-        let link = |from: char, to: char| match has(format!("{from}{to}x")) {
+    /// The servers a, b and c as one of them knows them. `a` leads.
+    fn servers(asked: char, faults: &[Fault]) -> MemberFacts {
+        let has = |fault: Fault| faults.contains(&fault);
+        let clock = |server: char| if has(ClockAhead(server)) { 5000 } else { 0 };
+
+        let link = |from: char, to: char| match has(Down(from, to)) {
             true => PeerLink {
                 to: to.into(),
                 error: Some("refused".into()),
@@ -400,14 +409,14 @@ mod tests {
             },
             false => PeerLink {
                 to: to.into(),
-                round_trip_ms: Some(if has(format!("{from}{to}s")) { 100 } else { 99 }),
-                loss_percent: Some(if has(format!("{from}{to}l")) { 3 } else { 2 }),
+                round_trip_ms: Some(if has(Slow(from, to)) { 100 } else { 99 }),
+                loss_percent: Some(if has(Lossy(from, to)) { 3 } else { 2 }),
                 skew_ms: Some(clock(to) - clock(from)),
                 error: None,
             },
         };
 
-        let answers = |server: char| !has(format!("{asked}{server}x"));
+        let answers = |server: char| !has(Down(asked, server));
 
         let member = |id: char| {
             let name = id.to_string();
@@ -449,31 +458,63 @@ mod tests {
     #[test]
     fn each_server_names_the_same_cause() {
         for (faults, asked, expected) in [
-            ("", "abc", ""),
-            ("acx bcx cax cbx", "ab", "ServerUnreachable server/c"),
+            (vec![], vec!['a', 'b', 'c'], ""),
             (
-                "acx bcx cax cbx",
-                "c",
+                vec![Down('a', 'c'), Down('b', 'c'), Down('c', 'a'), Down('c', 'b')],
+                vec!['a', 'b'],
+                "ServerUnreachable server/c",
+            ),
+            (
+                vec![Down('a', 'c'), Down('b', 'c'), Down('c', 'a'), Down('c', 'b')],
+                vec!['c'],
                 "ServerUnreachable server/a, ServerUnreachable server/b",
             ),
-            ("abx cbx", "abc", "ServerUnreachable server/b"),
-            ("bax bcx", "ac", "ServerLinkDown server/b"),
-            ("abx bax", "abc", "ServerLinkDown server/b"),
-            ("cax", "abc", "ServerLinkDown server/c"),
-            ("abs bas acs cas", "abc", "ServerLinkSlow server/a"),
-            ("abs", "abc", ""),
-            ("bal cal", "abc", "ServerLinkLossy server/a"),
-            ("cal", "abc", "ServerLinkLossy server/a"),
-            ("a+", "abc", "ClockSkew server/a"),
-            ("c+", "abc", "ClockSkew server/c"),
             (
-                "b+ acx bcx",
-                "ab",
+                vec![Down('a', 'b'), Down('c', 'b')],
+                vec!['a', 'b', 'c'],
+                "ServerUnreachable server/b",
+            ),
+            (
+                vec![Down('b', 'a'), Down('b', 'c')],
+                vec!['a', 'c'],
+                "ServerLinkDown server/b",
+            ),
+            (
+                vec![Down('a', 'b'), Down('b', 'a')],
+                vec!['a', 'b', 'c'],
+                "ServerLinkDown server/b",
+            ),
+            (
+                vec![Down('c', 'a')],
+                vec!['a', 'b', 'c'],
+                "ServerLinkDown server/c",
+            ),
+            (
+                vec![Slow('a', 'b'), Slow('b', 'a'), Slow('a', 'c'), Slow('c', 'a')],
+                vec!['a', 'b', 'c'],
+                "ServerLinkSlow server/a",
+            ),
+            (vec![Slow('a', 'b')], vec!['a', 'b', 'c'], ""),
+            (
+                vec![Lossy('b', 'a'), Lossy('c', 'a')],
+                vec!['a', 'b', 'c'],
+                "ServerLinkLossy server/a",
+            ),
+            (
+                vec![Lossy('c', 'a')],
+                vec!['a', 'b', 'c'],
+                "ServerLinkLossy server/a",
+            ),
+            (vec![ClockAhead('a')], vec!['a', 'b', 'c'], "ClockSkew server/a"),
+            (vec![ClockAhead('c')], vec!['a', 'b', 'c'], "ClockSkew server/c"),
+            (
+                vec![ClockAhead('b'), Down('a', 'c'), Down('b', 'c')],
+                vec!['a', 'b'],
                 "ServerUnreachable server/c, ClockSkew server/b",
             ),
         ] {
-            for asked in asked.chars() {
-                let found = crate::status::finding::merged(servers(asked, faults).findings());
+            for asked in asked {
+                let found = crate::status::finding::merged(servers(asked, &faults).findings());
 
                 let (silent, causes): (Vec<_>, Vec<_>) = found
                     .iter()
@@ -484,13 +525,13 @@ mod tests {
                     .map(|one| format!("{} {}", one.name, one.subject))
                     .collect();
 
-                assert_eq!(causes.join(", "), expected, "{faults} at {asked}");
+                assert_eq!(causes.join(", "), expected, "{faults:?} at {asked}");
 
                 let failed = faults
-                    .split(' ')
-                    .filter(|fault| fault.starts_with(asked) && fault.ends_with('x'));
+                    .iter()
+                    .filter(|fault| matches!(fault, Down(caller, _) if *caller == asked));
 
-                assert_eq!(silent.len(), failed.count(), "{faults} at {asked}");
+                assert_eq!(silent.len(), failed.count(), "{faults:?} at {asked}");
             }
         }
     }
@@ -500,15 +541,15 @@ mod tests {
         let advice = |servers: MemberFacts| servers.findings().remove(0).fix;
 
         assert_eq!(
-            advice(servers('a', "acx bcx")),
+            advice(servers('a', &[Down('a', 'c'), Down('b', 'c')])),
             "start or connect it; if it is lost, join another host in its place after: kontiki member remove c"
         );
 
         for servers in [
-            servers('a', "abx acx"),
+            servers('a', &[Down('a', 'b'), Down('a', 'c')]),
             MemberFacts {
                 has_leader: false,
-                ..servers('a', "acx bcx")
+                ..servers('a', &[Down('a', 'c'), Down('b', 'c')])
             },
         ] {
             assert_eq!(advice(servers), "start it, or repair the network to it");
@@ -517,7 +558,7 @@ mod tests {
 
     #[test]
     fn a_witness_is_a_third_vote_and_is_called_so() {
-        let first = |faults, change: fn(&mut Vec<ListedMember>)| {
+        let first = |faults: &[Fault], change: fn(&mut Vec<ListedMember>)| {
             let mut servers = servers('a', faults);
             servers.membership.members[2].is_witness = true;
             change(&mut servers.membership.members);
@@ -528,16 +569,19 @@ mod tests {
                 .map(|finding| format!("{}: {}", finding.what, finding.fix))
         };
 
-        assert_eq!(first("", |_| {}), None);
+        assert_eq!(first(&[], |_| {}), None);
 
         for (found, part) in [
-            (first("acx bcx", |_| {}), "witness c (c:1) is unreachable"),
             (
-                first("", |all| drop(all.remove(2))),
+                first(&[Down('a', 'c'), Down('b', 'c')], |_| {}),
+                "witness c (c:1) is unreachable",
+            ),
+            (
+                first(&[], |all| drop(all.remove(2))),
                 "less available than one server alone: add a third server, or a witness",
             ),
             (
-                first("", |all| drop(all.remove(1))),
+                first(&[], |all| drop(all.remove(1))),
                 "less available than one server alone: add a second server",
             ),
         ] {
@@ -551,7 +595,7 @@ mod tests {
     #[test]
     fn the_members_are_judged_by_role_progress_and_version() {
         let names = |change: fn(&mut MemberFacts)| {
-            let mut servers = servers('a', "");
+            let mut servers = servers('a', &[]);
             change(&mut servers);
 
             servers
