@@ -15,35 +15,49 @@ use command::failure::Failure;
 #[global_allocator]
 static ALLOCATOR: allocator::Mimalloc = allocator::Mimalloc;
 
+/// A process that logs JSON also prints its failure so, because a collector reads the same stream.
+#[derive(Clone, Copy)]
+enum FailureFormat {
+    Text,
+    Json,
+}
+
 fn main() -> ExitCode {
     // A worker limits its own memory and threads, so nothing else may have started.
-    if std::env::args_os()
-        .nth(1)
-        .is_some_and(|word| word == volume_data::worker::COMMAND)
-    {
+    let subcommand = std::env::args_os().nth(1);
+    if subcommand.is_some_and(|word| word == volume_data::worker::COMMAND) {
         return volume_data::worker::main();
     }
 
     // The programs of envtest are links to this one.
-    if let Some(ended) = cli::test_program() {
-        return ended.map_or_else(|failure| self::ended(&failure, false), |()| ExitCode::SUCCESS);
+    if let Some(result) = cli::test_program() {
+        return exit_code(result, FailureFormat::Text);
     }
 
     let cli = match cli::Cli::read() {
         Ok(cli) => cli,
-        Err(failure) => return ended(&failure, false),
+        Err(failure) => return exit_code(Err(failure), FailureFormat::Text),
     };
 
-    let json = cli.logs_json();
+    let format = if cli.logs_json() {
+        FailureFormat::Json
+    } else {
+        FailureFormat::Text
+    };
 
-    match cli.run() {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(failure) => ended(&failure, json),
-    }
+    exit_code(cli.run(), format)
 }
 
-fn ended(failure: &Failure, json: bool) -> ExitCode {
-    let text = if json { failure.json() } else { failure.to_string() };
+/// Prints the failure of a command, if it has one, and returns its code.
+fn exit_code(result: Result<(), Failure>, format: FailureFormat) -> ExitCode {
+    let Err(failure) = result else {
+        return ExitCode::SUCCESS;
+    };
+
+    let text = match format {
+        FailureFormat::Text => failure.to_string(),
+        FailureFormat::Json => failure.json(),
+    };
 
     // If stderr is closed, the exit code still reports the failure.
     let _ = writeln!(std::io::stderr(), "{text}");

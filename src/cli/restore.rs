@@ -372,28 +372,44 @@ impl RestoreArgs {
             ),
         };
 
-        let json = json!({"revision": revision, "time": time, "objects": objects, "volumes": volumes, "warnings": warnings, "plan": plan.parts});
-        Ok((json, text))
+        let report = json!({
+            "revision": revision,
+            "time": time,
+            "objects": objects,
+            "volumes": volumes,
+            "warnings": warnings,
+            "plan": plan.parts,
+        });
+
+        Ok((report, text))
     }
 
     fn as_copy(&self, source: &BackupState, dir: &Path) -> CommandOutput {
         check_host(&[Path::new(ROOT), Path::new(PODS_DIR)])?;
         let wait = self.wait_for_nodes.unwrap_or_default();
 
-        let rehearsal = source.copy(if self.volumes {
+        let volumes_flag = if self.volumes {
             CopyVolumesFlag::Restored(wait)
         } else {
             CopyVolumesFlag::Empty
-        })?;
+        };
+        let rehearsal = source.copy(volumes_flag)?;
+        let volumes = rehearsal.copy.volumes;
 
         let mut warnings = rehearsal.copy.changes.clone();
-        let volumes = rehearsal.copy.volumes;
         warnings.push(OPEN_NETWORK.to_owned());
-        let revision = source.state.revision().0;
-        let time = source.loaded.time;
-        let objects = rehearsal.copy.objects();
+
+        // The report comes first, because writing consumes the rehearsal.
+        let report = json!({
+            "revision": source.state.revision().0,
+            "time": source.loaded.time,
+            "objects": rehearsal.copy.objects(),
+            "volumes": volumes,
+            "warnings": warnings,
+            "plan": rehearsal.plan.parts,
+        });
+
         let mut text = rehearsal.summary.clone() + &listed(&warnings) + &rehearsal.plan.text();
-        let parts = rehearsal.plan.parts.clone();
 
         if !self.dry_run {
             create_server_dir(dir, |dir| rehearsal.write(dir))?;
@@ -410,8 +426,7 @@ impl RestoreArgs {
             );
         }
 
-        let json = json!({"revision": revision, "time": time, "objects": objects, "volumes": volumes, "warnings": warnings, "plan": parts});
-        Ok((json, text))
+        Ok((report, text))
     }
 }
 

@@ -53,19 +53,15 @@ impl AgentHandle {
         let worker = JoinedWorker::open(
             &config.data_dir,
             config.join,
-            (&node.name, node.address),
+            &node.name,
+            node.address,
             &config.cluster,
         )
         .await?;
 
         let client = worker.client("kubelet");
-        let (moved_server, moved) = watch::channel(None);
-        let stop = CancellationToken::new();
-        let mut tasks = JoinSet::new();
-        let (sender, failed) = mpsc::channel(4);
-        let name = node.name.clone();
-        let socket = node.runtime_endpoint.clone();
-        let (serving, renewed) = worker.serving((&node.name, node.address))?;
+        let (moved_server, server_moves) = watch::channel(None);
+        let (serving, renewed) = worker.serving(&node.name, node.address)?;
 
         let clients = node::NodeClients {
             agent: client.clone(),
@@ -79,39 +75,20 @@ impl AgentHandle {
             agent_dir: Some(config.data_dir),
         };
 
-        let tunnel = (
-            node.profile.addressing.tunnel,
-            SocketAddr::new(node.address, AGENT_PORT),
-        );
+        let tunnel_mode = node.profile.addressing.tunnel;
+        let agent_address = SocketAddr::new(node.address, AGENT_PORT);
+        let certificate_names = node.names();
 
-        let names = node.names();
+        let stop = CancellationToken::new();
+        let mut tasks = JoinSet::new();
+        tasks.spawn(until_cancelled(&stop, worker.follow_moves(server_moves)));
 
-        tasks.spawn(
-            stop.clone()
-                .run_until_cancelled_owned(worker.follow_moves(moved))
-                .map(drop),
-        );
+        let mut agent = Self::spawn_components(clients, node, worker.cluster(), stop, tasks)?;
 
-        let shutdown = node::spawn(
-            &mut tasks,
-            clients,
-            (node, worker.cluster(), &MetricsByComponent::default()),
-            &stop,
-            sender,
-        )?;
+        let membership = worker.keep(client, certificate_names, tunnel_mode, agent_address, serving);
+        agent.tasks.spawn(until_cancelled(&agent.stop, membership));
 
-        let upkeep = worker.keep(client.clone(), names, tunnel, serving);
-        tasks.spawn(stop.clone().run_until_cancelled_owned(upkeep).map(drop));
-
-        Ok(Self {
-            name,
-            socket,
-            client,
-            stop,
-            shutdown,
-            tasks,
-            failed,
-        })
+        Ok(agent)
     }
 
     /// Starts only the node agent, as a client of any API server.
@@ -123,9 +100,17 @@ impl AgentHandle {
         node: NodeConfig,
         cluster: &ClusterSettings,
     ) -> Result<Self, Failure> {
-        let stop = CancellationToken::new();
-        let mut tasks = JoinSet::new();
-        let (sender, failed) = mpsc::channel(4);
+        Self::spawn_components(clients, node, cluster, CancellationToken::new(), JoinSet::new())
+    }
+
+    fn spawn_components(
+        clients: node::NodeClients,
+        node: NodeConfig,
+        cluster: &ClusterSettings,
+        stop: CancellationToken,
+        mut tasks: JoinSet<()>,
+    ) -> Result<Self, Failure> {
+        let (report_failure, failed) = mpsc::channel(4);
         let name = node.name.clone();
         let socket = node.runtime_endpoint.clone();
         let client = clients.agent.clone();
@@ -135,7 +120,7 @@ impl AgentHandle {
             clients,
             (node, cluster, &MetricsByComponent::default()),
             &stop,
-            sender,
+            report_failure,
         )?;
 
         Ok(Self {
@@ -153,8 +138,7 @@ impl AgentHandle {
     pub fn log_node(&mut self) {
         let logging = node::log_start(self.client.clone(), self.name.clone(), self.socket.clone());
 
-        self.tasks
-            .spawn(self.stop.clone().run_until_cancelled_owned(logging).map(drop));
+        self.tasks.spawn(until_cancelled(&self.stop, logging));
     }
 
     /// Waits until the node is Ready.
@@ -187,6 +171,7 @@ impl AgentHandle {
 
         self.shutdown.end_pods_if_begun().await;
         self.stop.cancel();
+
         let ended = async { while self.tasks.join_next().await.is_some() {} };
 
         if tokio::time::timeout(STOP_MAX, ended).await.is_err() {
@@ -195,4 +180,8 @@ impl AgentHandle {
 
         result
     }
+}
+
+fn until_cancelled<F: Future>(stop: &CancellationToken, task: F) -> impl Future<Output = ()> + use<F> {
+    stop.clone().run_until_cancelled_owned(task).map(drop)
 }

@@ -14,7 +14,7 @@ pub struct TestServer {
     pub serving: IssuedCertificate,
     /// Authorities whose client certificates are accepted in addition to the server's own.
     pub client_authorities: Vec<CertificateDer<'static>>,
-    pub switches: ServerOptions,
+    pub options: ServerOptions,
     /// Replaces the key of the data directory.
     pub signer: Option<ServiceAccountSigner>,
     /// Replace the ranges of the cluster's settings, which must fit a network of pods.
@@ -26,7 +26,7 @@ pub struct TestServer {
 impl TestServer {
     /// Whether no controller runs.
     pub(super) fn is_standalone(&self) -> bool {
-        self.switches.standalone.is_some()
+        self.options.standalone.is_some()
     }
 
     /// Changes the configuration of an ordinary server.
@@ -38,7 +38,7 @@ impl TestServer {
             tls.client_roots.extend(self.client_authorities.iter().cloned());
         }
 
-        api.switches = self.switches.clone();
+        api.switches = self.options.clone();
 
         if let Some(signer) = &self.signer {
             api.signer = signer.clone();

@@ -23,6 +23,48 @@ const ROLE: &str = "kontiki:network";
 const PODS_ROLE: &str = "kontiki:network-policy";
 const NODES: (&str, &str) = ("Group", access::groups::NODES);
 const PROXY: (&str, &str) = ("User", access::users::PROXY);
+const CORE_GROUP: &str = "";
+const NO_NAMESPACE: &str = "";
+const FIELD_MANAGER: &str = "kontiki";
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// The objects of a cluster that can have nodes.
+pub(super) fn objects(features: &EnabledComponents) -> Vec<Value> {
+    let mut read_dns_settings = read_rule(CORE_GROUP, "configmaps");
+    read_dns_settings["resourceNames"] = json!(["kube-dns", netproxy::dns::CustomCorefile::NAME]);
+
+    let rules = [
+        read_rule(CORE_GROUP, "namespaces"),
+        read_rule("networking.k8s.io", "networkpolicies"),
+        read_dns_settings,
+    ];
+
+    let mut objects = vec![
+        role(ROLE, &rules),
+        role(PODS_ROLE, &[read_rule(CORE_GROUP, "pods")]),
+        binding(ROLE, ROLE, &[NODES, PROXY]),
+        binding(PODS_ROLE, PODS_ROLE, &[PROXY]),
+    ];
+
+    if features.has(OptionalComponent::Ingress) {
+        objects.push(ingress::ingress_class());
+    }
+
+    objects
+}
+
+fn read_rule(group: &str, resource: &str) -> Value {
+    json!({"apiGroups": [group], "resources": [resource], "verbs": ["list", "watch"]})
+}
+
+fn role(name: &str, rules: &[Value]) -> Value {
+    json!({
+        "apiVersion": format!("{RBAC}/v1"),
+        "kind": "ClusterRole",
+        "metadata": {"name": name},
+        "rules": rules,
+    })
+}
 
 fn binding(name: &str, role: &str, subjects: &[(&str, &str)]) -> Value {
     let subjects: Vec<Value> = subjects
@@ -31,42 +73,15 @@ fn binding(name: &str, role: &str, subjects: &[(&str, &str)]) -> Value {
         .collect();
 
     json!({
-        "apiVersion": format!("{RBAC}/v1"), "kind": "ClusterRoleBinding", "metadata": {"name": name},
-        "roleRef": {"apiGroup": RBAC, "kind": "ClusterRole", "name": role}, "subjects": subjects,
+        "apiVersion": format!("{RBAC}/v1"),
+        "kind": "ClusterRoleBinding",
+        "metadata": {"name": name},
+        "roleRef": {"apiGroup": RBAC, "kind": "ClusterRole", "name": role},
+        "subjects": subjects,
     })
 }
 
-/// The objects of a cluster that can have nodes.
-pub(super) fn objects(features: &EnabledComponents) -> Vec<Value> {
-    let read = |group: &str, resource: &str| json!({"apiGroups": [group], "resources": [resource], "verbs": ["list", "watch"]});
-    let role = |name: &str, rules: &[Value]| json!({"apiVersion": format!("{RBAC}/v1"), "kind": "ClusterRole", "metadata": {"name": name}, "rules": rules});
-    let mut settings = read("", "configmaps");
-    settings["resourceNames"] = json!(["kube-dns", netproxy::dns::CustomCorefile::NAME]);
-
-    let mut objects = vec![
-        role(
-            ROLE,
-            &[
-                read("", "namespaces"),
-                read("networking.k8s.io", "networkpolicies"),
-                settings,
-            ],
-        ),
-        role(PODS_ROLE, &[read("", "pods")]),
-        binding(ROLE, ROLE, &[NODES, PROXY]),
-        binding(PODS_ROLE, PODS_ROLE, &[PROXY]),
-    ];
-
-    objects.extend(
-        features
-            .has(OptionalComponent::Ingress)
-            .then(ingress::ingress_class),
-    );
-
-    objects
-}
-
-/// Runs the controllers until `stop`.
+/// Runs the controllers until `stop`. A disabled component removes what it has left in the cluster.
 pub(super) async fn lead(
     client: Client,
     features: EnabledComponents,
@@ -75,30 +90,29 @@ pub(super) async fn lead(
 ) {
     let client = &client;
     let ports = &server_ports;
+    let mut tasks = Vec::new();
 
-    let mut tasks = vec![match features.has(OptionalComponent::Ingress) {
-        true => restarting("ingress", stop.clone(), |stop| {
-            ingress::control(client.clone(), stop)
-        })
-        .map(drop)
-        .boxed(),
-        false => ingress::remove(client.clone(), stop.clone()).boxed(),
-    }];
+    if features.has(OptionalComponent::Ingress) {
+        let control = |stop| ingress::control(client.clone(), stop);
+        tasks.push(restarting("ingress", stop.clone(), control).map(drop).boxed());
+    } else {
+        tasks.push(ingress::remove(client.clone(), stop.clone()).boxed());
+    }
 
-    let assign = |stop| netproxy::balancer::assign(client.clone(), ports.clone(), stop);
+    if features.has(OptionalComponent::Servicelb) {
+        let assign = |stop| netproxy::balancer::assign(client.clone(), ports.clone(), stop);
+        tasks.push(
+            restarting("load-balancer", stop.clone(), assign)
+                .map(drop)
+                .boxed(),
+        );
+    } else {
+        tasks.push(netproxy::balancer::withdraw(client.clone()).boxed());
+    }
 
-    tasks.push(match features.has(OptionalComponent::Servicelb) {
-        true => restarting("load-balancer", stop.clone(), assign)
-            .map(drop)
-            .boxed(),
-        false => netproxy::balancer::withdraw(client.clone()).boxed(),
-    });
-
-    tasks.extend(
-        features
-            .has(OptionalComponent::NetworkPolicy)
-            .then(|| let_nodes_read_pods(client.clone()).boxed()),
-    );
+    if features.has(OptionalComponent::NetworkPolicy) {
+        tasks.push(let_nodes_read_pods(client.clone()).boxed());
+    }
 
     stop.run_until_cancelled(join_all(tasks)).await;
 }
@@ -108,20 +122,17 @@ async fn let_nodes_read_pods(client: Client) {
     let mut caches = CacheGroup::new(client.clone());
     caches.follow::<UntypedObject>(WatchSource::metadata(&POLICIES), |_| true);
     caches.changed().await;
+
     let resource = ResourceType::cluster(RBAC, "v1", "clusterrolebindings", "ClusterRoleBinding");
     let name = format!("{PODS_ROLE}-nodes");
+    let nodes_binding = binding(&name, PODS_ROLE, &[NODES]);
 
     while let Err(error) = client
-        .apply(
-            &resource,
-            ("", &name),
-            "kontiki",
-            &binding(&name, PODS_ROLE, &[NODES]),
-        )
+        .apply(&resource, (NO_NAMESPACE, &name), FIELD_MANAGER, &nodes_binding)
         .await
     {
         tracing::warn!(error = %controller_runtime::failure::message(&error), "cannot let nodes read pods for NetworkPolicies, retrying");
-        tokio::time::sleep(Duration::from_secs(1)).await;
+        tokio::time::sleep(RETRY_PAUSE).await;
     }
 }
 
@@ -134,15 +145,16 @@ pub(super) fn policies(
     let enforces = !families.is_empty();
     let (gate, enforcing) = policy::enforce(client, node.to_owned(), families);
 
+    if !enforces {
+        return (enforcing, None);
+    }
+
     let pass = move |pod, uid, addresses| {
         let gate = gate.clone();
         async move { gate.pass(pod, uid, addresses).await }.boxed()
     };
 
-    (
-        enforcing,
-        enforces.then(|| nodeagent::NetworkGate(Arc::new(pass))),
-    )
+    (enforcing, Some(nodeagent::NetworkGate(Arc::new(pass))))
 }
 
 /// The gate at which pods of another CNI plugin wait until the proxy and DNS know their addresses.
@@ -192,23 +204,26 @@ pub(super) fn addresses(
             .any(|range| range.contains(address))
     };
 
-    let found = HostAddresses::read().reachable(|address| {
-        second.map_or(address.is_ipv6() && !is_of_cluster(address), |second| {
-            address == second
-        })
+    let found = HostAddresses::read().reachable(|address| match second {
+        Some(given) => address == given,
+        None => address.is_ipv6() && !is_of_cluster(address),
     });
 
-    let found = found.ok_or_else(|| {
-        Failure::new(
-            FailureCode::Unfit,
-            "cannot determine the IPv6 address of this node",
-        )
-        .why(format!(
-            "the cluster has two address families, and no interface has {}",
-            second.map_or("one".to_owned(), |given| given.to_string())
-        ))
-        .fix("give this host an IPv6 address that the others reach; select one of several with --node-ipv6")
-    })?;
+    if let Some(found) = found {
+        return Ok(vec![first, found]);
+    }
 
-    Ok(vec![first, found])
+    let wanted = match second {
+        Some(given) => given.to_string(),
+        None => "one".to_owned(),
+    };
+
+    Err(Failure::new(
+        FailureCode::Unfit,
+        "cannot determine the IPv6 address of this node",
+    )
+    .why(format!(
+        "the cluster has two address families, and no interface has {wanted}"
+    ))
+    .fix("give this host an IPv6 address that the others reach; select one of several with --node-ipv6"))
 }

@@ -62,7 +62,7 @@ impl CheckedDataDir {
     /// # Errors
     /// A file is missing or damaged; nothing was changed then. Or the clock is implausible at the first start.
     pub fn take(dir: &Path, start: &ServerStart<'_>, joins: bool) -> Result<Self, Failure> {
-        let mut inventory = Self {
+        let mut data_dir = Self {
             dir: dir.to_owned(),
             last: read_identity(dir),
             is_new: false,
@@ -72,18 +72,18 @@ impl CheckedDataDir {
             |name| std::fs::read_dir(dir.join(name)).is_ok_and(|mut files| files.next().is_some());
 
         let has_store = ["raft", "raft.old", "snapshots"].into_iter().any(is_filled);
-        let has_run = inventory.has(IDENTITY) || inventory.has(MEMBER);
+        let has_run = data_dir.has(IDENTITY) || data_dir.has(MEMBER);
 
-        if has_run || (has_store && !inventory.has(FOUNDING)) {
-            inventory.check(start, joins)?;
+        if has_run || (has_store && !data_dir.has(FOUNDING)) {
+            data_dir.check(start, joins)?;
             clock::warn_if_implausible();
         } else {
             clock::refuse_if_implausible()?;
-            inventory.begin(start, joins)?;
-            inventory.is_new = true;
+            data_dir.begin(start, joins)?;
+            data_dir.is_new = true;
         }
 
-        Ok(inventory)
+        Ok(data_dir)
     }
 
     /// An administrator may have put an authority into a new directory.
@@ -91,14 +91,24 @@ impl CheckedDataDir {
         for needed in [RequiredFiles::Authority, RequiredFiles::PeerAuthority] {
             let is_begun = needed.files().iter().any(|name| self.has(name));
 
-            match needed.flaw(&self.dir)?.filter(|_| is_begun) {
+            let Some(flaw) = needed.flaw(&self.dir)? else {
+                continue;
+            };
+
+            if !is_begun {
+                continue;
+            }
+
+            let certificate = needed.files()[0];
+            let key = needed.files()[1];
+
+            if (joins || self.has(FOUNDING)) && !self.has(certificate) {
                 // An interrupted first start has written the key, and no certificate was issued with it.
-                Some(_) if (joins || self.has(FOUNDING)) && !self.has(needed.files()[0]) => {
-                    self.remove(needed.files()[1])?;
-                }
-                Some(flaw) if flaw.is_given_up() => flaw.give_up(&self.dir)?,
-                Some(flaw) => return Err(flaw.failure(start.kubeconfig)),
-                None => {}
+                self.remove(key)?;
+            } else if flaw.is_given_up() {
+                flaw.give_up(&self.dir)?;
+            } else {
+                return Err(flaw.failure(start.kubeconfig));
             }
         }
 
@@ -108,10 +118,10 @@ impl CheckedDataDir {
     /// Marks a directory without data as one whose first start has begun. Must be called before its keys are created.
     pub fn mark_if_new(&self) -> Result<(), Failure> {
         if self.is_new {
-            self.write(FOUNDING, "")
-        } else {
-            Ok(())
+            self.mark_founding()?;
         }
+
+        Ok(())
     }
 
     fn check(&self, start: &ServerStart<'_>, joins: bool) -> Result<(), Failure> {
@@ -136,16 +146,20 @@ impl CheckedDataDir {
 
         raft_store::make_room_to_start(&self.dir);
 
-        for (name, text) in repairs.into_iter().filter_map(|(name, text)| Some((name, text?))) {
+        for (name, repaired) in repairs {
+            let Some(text) = repaired else { continue };
+
             self.write(name, &text)?;
             tracing::warn!(file = %self.dir.join(name).display(), "repaired a missing or damaged file");
         }
 
-        given_up.iter().try_for_each(|flaw| flaw.give_up(&self.dir))?;
+        for flaw in &given_up {
+            flaw.give_up(&self.dir)?;
+        }
 
-        self.needed()
-            .into_iter()
-            .for_each(|needed| needed.unmark(&self.dir));
+        for needed in self.needed() {
+            needed.unmark(&self.dir);
+        }
 
         Ok(())
     }
@@ -160,38 +174,50 @@ impl CheckedDataDir {
             RequiredFiles::EncryptionKey,
         ];
 
-        needed.extend(is_member.then_some(RequiredFiles::PeerAuthority));
-        needed.extend((is_member || self.has(joining::TOKEN_FILE)).then_some(RequiredFiles::JoinToken));
+        if is_member {
+            needed.push(RequiredFiles::PeerAuthority);
+        }
+
+        if is_member || self.has(joining::TOKEN_FILE) {
+            needed.push(RequiredFiles::JoinToken);
+        }
+
         needed
     }
 
     fn may_lack(&self, needed: RequiredFiles, flaw: &UnusableFile, start: &ServerStart<'_>) -> bool {
-        flaw.is_missing()
-            && match needed {
-                RequiredFiles::EncryptionKey => start.accept_unreadable_secrets,
-                // It is generated while the server already answers, and signs nothing before it is stored.
-                RequiredFiles::TokenKey => self.has(FOUNDING),
-                _ => false,
-            }
+        if !flaw.is_missing() {
+            return false;
+        }
+
+        match needed {
+            RequiredFiles::EncryptionKey => start.accept_unreadable_secrets,
+            // It is generated while the server already answers, and signs nothing before it is stored.
+            RequiredFiles::TokenKey => self.has(FOUNDING),
+            _ => false,
+        }
     }
 
     fn damaged_store(&self, damage: &DamagedStoreFile) -> Failure {
         let history = self.dir.join("history");
         let dir = self.dir.display();
 
-        let otherwise = match damage.path.starts_with(&history) {
-            true => format!(
+        let otherwise = if damage.path.starts_with(&history) {
+            format!(
                 "or discard the earlier versions of objects that this server has: rm -r {}",
                 history.display()
-            ),
-            false => format!(
+            )
+        } else {
+            let member = match self.member().or_else(|| read_member(&self.dir)) {
+                Some(id) => id.to_string(),
+                None => "ID".to_owned(),
+            };
+
+            format!(
                 "or move the data away: mv {dir} {dir}.damaged\n\
-                 then, for one of several servers: `kontiki member remove {}` on another one, and start this one with --join\n\
-                 for the only server: kontiki restore --cluster",
-                self.member()
-                    .or_else(|| read_member(&self.dir))
-                    .map_or("ID".to_owned(), |id| id.to_string()),
-            ),
+                 then, for one of several servers: `kontiki member remove {member}` on another one, and start this one with --join\n\
+                 for the only server: kontiki restore --cluster"
+            )
         };
 
         let is_missing = !damage.path.is_file();
@@ -223,11 +249,15 @@ impl CheckedDataDir {
         let path = self.dir.join(MEMBER);
 
         match (read_member(&self.dir), self.member()) {
-            (Some(found), Some(known)) if found != known => Err(unusable(&path, false)
-                .why(format!(
-                    "it names server {found}, and the data is that of server {known}"
-                ))
-                .fix(format!("echo {known} >{}", path.display()))),
+            (Some(found), Some(known)) if found != known => {
+                let is_missing = false;
+
+                Err(unusable(&path, is_missing)
+                    .why(format!(
+                        "it names server {found}, and the data is that of server {known}"
+                    ))
+                    .fix(format!("echo {known} >{}", path.display())))
+            }
             (Some(_), _) => Ok(None),
             (None, Some(known)) => Ok(Some(format!("{known}\n"))),
             (None, None) if self.has(MEMBER) || self.has("pki/peer.crt") => self.member_in_log(joins),
@@ -248,15 +278,15 @@ impl CheckedDataDir {
             // The log of a server that joins begins with the founder alone.
             [only] if !joins || only.id != FOUNDER => Ok(Some(format!("{}\n", only.id))),
             all => {
-                let choices = all
+                let choices: String = all
                     .iter()
-                    .map(|one| format!("\nif it was {}: echo {} >{}", one.address, one.id, path.display()));
+                    .map(|one| format!("\nif it was {}: echo {} >{}", one.address, one.id, path.display()))
+                    .collect();
 
                 Err(unusable(&path, !path.exists())
                     .why("it says which server of the cluster this one is")
                     .fix(format!(
-                        "write the id that belongs to the address of this server{}",
-                        choices.into_iter().collect::<String>()
+                        "write the id that belongs to the address of this server{choices}"
                     )))
             }
         }
@@ -267,21 +297,22 @@ impl CheckedDataDir {
     /// # Errors
     /// The cluster has other settings.
     pub fn check_settings(&self, store: &Store, used: &ClusterSettings) -> Result<(), Failure> {
-        let stored = || {
-            let view = store.view();
-            let entry = view.find("configmaps", "kube-system", joining::CONFIG_MAP)?;
-            let object: json_tree::Value = serde_json::from_slice(&entry.object.bytes.read()).ok()?;
-            let text = object["data"][cluster::FILE].as_str()?;
-            (serde_json::from_str::<ClusterSettings>(text).ok()? != *used).then(|| text.to_owned())
-        };
-
         let path = self.dir.join(cluster::FILE);
+        let is_missing = !path.exists();
+        if !is_missing {
+            return Ok(());
+        }
 
-        let Some(text) = (!path.exists()).then(stored).flatten() else {
+        let Some(text) = stored_settings(store) else {
             return Ok(());
         };
 
-        Err(unusable(&path, true)
+        let differs = serde_json::from_str::<ClusterSettings>(&text).is_ok_and(|stored| stored != *used);
+        if !differs {
+            return Ok(());
+        }
+
+        Err(unusable(&path, is_missing)
             .why("the cluster has other settings than the defaults")
             .fix(format!("echo '{text}' >{}", path.display())))
     }
@@ -329,9 +360,13 @@ impl CheckedDataDir {
         if tokens.ready() {
             // It exists only at the first start.
             let _ = std::fs::remove_file(mark);
-        } else if self.write(FOUNDING, "").is_ok() {
+        } else if self.mark_founding().is_ok() {
             tokio::spawn(async move { tokens.wait().await.map(|_| std::fs::remove_file(mark)).is_ok() });
         }
+    }
+
+    fn mark_founding(&self) -> Result<(), Failure> {
+        self.write(FOUNDING, "")
     }
 
     fn member(&self) -> Option<u64> {
@@ -364,14 +399,23 @@ impl CheckedDataDir {
 /// The name with which the worker node of the server in a directory has run last.
 pub fn last_node(dir: &Path) -> Option<String> {
     // An earlier version may have run since the identity was recorded.
-    let certificate = std::fs::read(dir.join("pki/kubelet.crt"))
-        .ok()
-        .and_then(|pem| CertificateSummary::from_pem(&pem));
+    if let Ok(pem) = std::fs::read(dir.join("pki/kubelet.crt"))
+        && let Some(certificate) = CertificateSummary::from_pem(&pem)
+        && let Some(name) = certificate.name.strip_prefix("system:node:")
+    {
+        return Some(name.to_owned());
+    }
 
-    let name =
-        certificate.and_then(|certificate| Some(certificate.name.strip_prefix("system:node:")?.to_owned()));
+    read_identity(dir)?.node
+}
 
-    name.or_else(|| read_identity(dir)?.node)
+/// The text of the cluster's settings, as worker nodes get it when they join.
+fn stored_settings(store: &Store) -> Option<String> {
+    let view = store.view();
+    let entry = view.find("configmaps", "kube-system", joining::CONFIG_MAP)?;
+    let object: json_tree::Value = serde_json::from_slice(&entry.object.bytes.read()).ok()?;
+
+    object["data"][cluster::FILE].as_str().map(str::to_owned)
 }
 
 fn read_identity(dir: &Path) -> Option<RecordedIdentity> {
@@ -380,10 +424,8 @@ fn read_identity(dir: &Path) -> Option<RecordedIdentity> {
 
 /// A number without the end of its line may be the beginning of a longer one.
 fn read_member(dir: &Path) -> Option<u64> {
-    std::fs::read_to_string(dir.join(MEMBER))
-        .ok()?
-        .strip_suffix('\n')?
-        .trim()
-        .parse()
-        .ok()
+    let text = std::fs::read_to_string(dir.join(MEMBER)).ok()?;
+    let line = text.strip_suffix('\n')?;
+
+    line.trim().parse().ok()
 }

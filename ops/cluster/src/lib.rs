@@ -2,6 +2,9 @@
 //!
 //! A server and the commands for operators use the same modules. The crate starts no component; `src/compose.rs` does.
 //!
+//! Start with [`inventory`], which checks the data directory at each start. [`peers`] then makes a server a member of its
+//! cluster, and [`worker`] does the same for a worker node.
+//!
 //! | Modules | Responsibility |
 //! |---|---|
 //! | `config`, `flag_settings` | the settings of a server and of its cluster |
@@ -16,7 +19,7 @@
 //! | `node`, `annotation`, `node_report` | read and annotate Node objects, and report the problems of a host in them |
 //! | `disk_space` | the limits for the space on a disk, and its trend |
 //! | `manifests` | applies the files in the directory `manifests` of a server |
-//! | `rehearsal` | turns the state in a backup into that of a copy |
+//! | `rehearsal` | turns the state in a backup into that of a separate cluster, to rehearse a restore |
 
 pub mod administration;
 pub mod advertising;

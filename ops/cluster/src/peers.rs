@@ -108,7 +108,7 @@ impl ClusterPeers {
             .step("cannot prepare the peer certificates")?;
 
         let member = member_id(dir, config.join.is_some())?;
-        Self::new(dir, config, (member, Arc::new(material)))
+        Self::new(dir, config, member, Arc::new(material))
     }
 
     /// The connections of a witness, which has got its number and its certificate from a server.
@@ -118,28 +118,29 @@ impl ClusterPeers {
         identity: (MemberId, Arc<PeerCertificates>),
         introduced: Vec<Member>,
     ) -> Result<Self, Failure> {
-        Ok(Self {
-            introduced: Some(introduced),
-            ..Self::new(dir, config, identity)?
-        })
+        let (member, material) = identity;
+
+        let mut peers = Self::new(dir, config, member, material)?;
+        peers.introduced = Some(introduced);
+
+        Ok(peers)
     }
 
     fn new(
         dir: &Path,
         config: PeersConfig,
-        (member, material): (MemberId, Arc<PeerCertificates>),
+        member: MemberId,
+        material: Arc<PeerCertificates>,
     ) -> Result<Self, Failure> {
         let tls = material.client().step("cannot use the peer certificate")?;
+        let transport = GrpcTransport::new(tls.clone());
+        let links = PeerLinks::new(GrpcTransport::new(tls), material.cluster(), member);
 
         Ok(Self {
             dir: dir.to_owned(),
             member,
-            transport: Arc::new(GrpcTransport::new(tls.clone())),
-            links: Arc::new(PeerLinks::new(
-                GrpcTransport::new(tls),
-                material.cluster(),
-                member,
-            )),
+            transport: Arc::new(transport),
+            links: Arc::new(links),
             material,
             contacts: Arc::default(),
             config,
@@ -149,6 +150,11 @@ impl ClusterPeers {
 
     fn is_witness(&self) -> bool {
         self.introduced.is_some()
+    }
+
+    /// Whether this server was started without a cluster to join.
+    fn is_founder(&self) -> bool {
+        self.config.join.is_none() && !self.is_witness()
     }
 
     /// The word for this member in messages.
@@ -191,15 +197,17 @@ impl ClusterPeers {
 
     /// The configuration of the store for the communication with other members.
     pub fn peering(&self) -> PeerConfig {
+        let begin = if self.is_founder() {
+            BootstrapMode::NewCluster
+        } else {
+            BootstrapMode::Join
+        };
+
         PeerConfig {
             cluster: self.material.cluster().into(),
             address: self.config.address.to_string().into(),
             transport: self.transport.clone(),
-            begin: if self.config.join.is_some() || self.is_witness() {
-                BootstrapMode::Join
-            } else {
-                BootstrapMode::NewCluster
-            },
+            begin,
             is_witness: self.is_witness(),
         }
     }
@@ -209,6 +217,24 @@ impl ClusterPeers {
     /// # Errors
     /// The socket or the certificates cannot be used.
     pub fn serve(&self, store: &Store, stop: &CancellationToken) -> Result<(), Failure> {
+        self.serve_peer_port(store, stop)?;
+
+        let logged = store.clone();
+        let logging = retrying("peer-events", move || events::log(logged.clone()));
+        tokio::spawn(stop.clone().run_until_cancelled_owned(logging));
+
+        // Only the pages and the status of a server use the contacts.
+        if !self.is_witness() {
+            let contacts = self.contacts.clone();
+            let store = store.clone();
+            let asking = async move { retrying("peer-contacts", || contacts.keep(&store)).await };
+            tokio::spawn(stop.clone().run_until_cancelled_owned(asking));
+        }
+
+        Ok(())
+    }
+
+    fn serve_peer_port(&self, store: &Store, stop: &CancellationToken) -> Result<(), Failure> {
         let listener = self
             .config
             .listener
@@ -221,7 +247,6 @@ impl ClusterPeers {
 
         let tls = self.material.server().step("cannot use the peer certificate")?;
         let served = store.clone();
-        let logged = store.clone();
         let stopping = stop.clone();
 
         tokio::spawn(async move {
@@ -231,14 +256,8 @@ impl ClusterPeers {
                 let tls = tls.clone();
 
                 async move {
-                    serve(
-                        store,
-                        tokio::net::TcpListener::from_std(listener?)?,
-                        tls,
-                        is_removed_witness,
-                        stop,
-                    )
-                    .await
+                    let listener = tokio::net::TcpListener::from_std(listener?)?;
+                    serve(store, listener, tls, is_removed_witness, stop).await
                 }
             });
 
@@ -247,18 +266,6 @@ impl ClusterPeers {
             }
         });
 
-        let logging = retrying("peer-events", move || events::log(logged.clone()));
-        tokio::spawn(stop.clone().run_until_cancelled_owned(logging));
-
-        // Only the pages and the status of a server use the contacts.
-        if self.is_witness() {
-            return Ok(());
-        }
-
-        let contacts = self.contacts.clone();
-        let store = store.clone();
-        let asking = async move { retrying("peer-contacts", || contacts.keep(&store)).await };
-        tokio::spawn(stop.clone().run_until_cancelled_owned(asking));
         Ok(())
     }
 
@@ -272,25 +279,14 @@ impl ClusterPeers {
             store.announce(Vec::new()).await;
         }
 
-        // Without a leader, a restarted server would refuse its first requests.
-        let deadline = tokio::time::Instant::now() + CONTACT_WAIT_MAX;
+        wait_for_leader(store).await;
 
-        while !store.in_contact(ELECTION_MAX) && tokio::time::Instant::now() < deadline {
-            if store.members().len() < 2 {
-                break;
-            }
+        let is_voter = store
+            .members()
+            .iter()
+            .any(|member| member.id == self.member && member.is_voter);
 
-            tokio::time::sleep(CONTACT_PAUSE).await;
-        }
-
-        let is_voter = || {
-            store
-                .members()
-                .iter()
-                .any(|member| member.id == self.member && member.is_voter)
-        };
-
-        if is_voter() || (self.config.join.is_none() && !self.is_witness()) {
+        if is_voter || self.is_founder() {
             return Ok(());
         }
 
@@ -299,11 +295,16 @@ impl ClusterPeers {
             return Err(self.removed());
         }
 
-        let mut known = match &self.config.join {
+        let known = match &self.config.join {
             Some(join) => join.members(&self.dir).await?,
             None => self.introduced.clone().unwrap_or_default(),
         };
 
+        self.request_admission(known).await
+    }
+
+    /// Asks the members in turn, and each leader that they name, until one decides.
+    async fn request_admission(&self, mut known: Vec<Member>) -> Result<(), Failure> {
         let deadline = tokio::time::Instant::now() + ADMISSION_MAX;
         let mut reason = "the cluster has no voter with an address".to_owned();
 
@@ -344,10 +345,11 @@ impl ClusterPeers {
         let clean = format!("rm -r {}", self.dir.display());
         let noun = self.noun();
 
-        match known
+        let predecessor = known
             .iter()
-            .find(|member| member.address == address && member.id != self.member.0)
-        {
+            .find(|member| member.address == address && member.id != self.member.0);
+
+        match predecessor {
             Some(Member { id, .. }) => format!(
                 "if this host was {noun} {id} and has lost its data, run `kontiki member remove {id}` on another server, and \
                  start this one again\notherwise choose another --advertise-address or --peer-port"
@@ -427,18 +429,26 @@ impl ClusterPeers {
             admission(envelope, newcomer),
         );
 
-        match tokio::time::timeout(ATTEMPT_MAX, calling).await {
-            Ok(Ok(PeerReply::Admit(reply))) if reply.admitted => AdmissionResult::Admitted,
-            Ok(Ok(PeerReply::Admit(reply))) if !reply.refused.is_empty() => {
-                AdmissionResult::Refused(reply.refused)
+        let reply = match tokio::time::timeout(ATTEMPT_MAX, calling).await {
+            Ok(Ok(PeerReply::Admit(reply))) => reply,
+            Ok(Ok(_)) => {
+                return AdmissionResult::Unanswered("the reply is of another type than the request".into());
             }
-            Ok(Ok(PeerReply::Admit(reply))) => match reply.leader {
-                Some(leader) => AdmissionResult::NotLeader(leader),
-                None => AdmissionResult::Unanswered("the cluster has no leader".into()),
-            },
-            Ok(Ok(_)) => AdmissionResult::Unanswered("the reply is of another type than the request".into()),
-            Ok(Err(error)) => AdmissionResult::Unanswered(error.to_string()),
-            Err(_) => AdmissionResult::Unanswered(format!("no answer within {ATTEMPT_MAX:?}")),
+            Ok(Err(error)) => return AdmissionResult::Unanswered(error.to_string()),
+            Err(_) => return AdmissionResult::Unanswered(format!("no answer within {ATTEMPT_MAX:?}")),
+        };
+
+        if reply.admitted {
+            return AdmissionResult::Admitted;
+        }
+
+        if !reply.refused.is_empty() {
+            return AdmissionResult::Refused(reply.refused);
+        }
+
+        match reply.leader {
+            Some(leader) => AdmissionResult::NotLeader(leader),
+            None => AdmissionResult::Unanswered("the cluster has no leader".into()),
         }
     }
 
@@ -473,11 +483,23 @@ impl ClusterPeers {
 /// The result of a request for admission.
 enum AdmissionResult {
     Admitted,
-    /// The cluster refuses this server.
     Refused(String),
     /// Another server is the leader and has to be asked.
     NotLeader(Member),
     Unanswered(String),
+}
+
+/// Without a leader, a restarted server would refuse its first requests.
+async fn wait_for_leader(store: &Store) {
+    let deadline = tokio::time::Instant::now() + CONTACT_WAIT_MAX;
+
+    while !store.in_contact(ELECTION_MAX) && tokio::time::Instant::now() < deadline {
+        if store.members().len() < 2 {
+            break;
+        }
+
+        tokio::time::sleep(CONTACT_PAUSE).await;
+    }
 }
 
 /// This server's number, which never changes. The inventory of the data directory has checked the file.

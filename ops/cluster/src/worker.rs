@@ -46,10 +46,18 @@ const RETRY: Duration = Duration::from_secs(10);
 /// How long a node waits for a certificate with addresses that it can do without. The cluster leaves the request open if
 /// another host has one of them.
 const OPTIONAL_MAX: Duration = Duration::from_secs(5);
+const NODE_USER_PREFIX: &str = "system:node:";
+const NO_NAMESPACE: &str = "";
+
+/// Carries each new serving certificate to the node agent.
+pub type ServingChannel = (
+    watch::Sender<nodeagent::ServerTls>,
+    watch::Receiver<nodeagent::ServerTls>,
+);
 
 /// A worker node that has joined its cluster and has a valid client certificate.
 pub struct JoinedWorker {
-    known: JoinedCluster,
+    joined: JoinedCluster,
     servers: Arc<ServerPool>,
     /// The id of the key of this host.
     host_key: String,
@@ -77,36 +85,39 @@ impl JoinedWorker {
     pub async fn open(
         dir: &Path,
         join: Option<JoinTarget>,
-        (name, address): (&str, IpAddr),
+        name: &str,
+        address: IpAddr,
         requested: &RequestedSettings,
     ) -> Result<Self, Failure> {
         files::check(dir, join.is_some())?;
-        let known = JoinedCluster::obtain(dir, join.as_ref(), (name, address)).await?;
-        known.cluster.compare(requested)?;
-        let now = Timestamp::now();
 
+        let joined = JoinedCluster::obtain(dir, join.as_ref(), (name, address)).await?;
+        joined.cluster.compare(requested)?;
+
+        let now = Timestamp::now();
         let certificate =
             NodeCertificate::load(dir, NodeCertificateKind::Client, now).ok_or_else(|| expired(dir))?;
 
-        known.check_name(&certificate, name)?;
+        joined.check_name(&certificate, name)?;
         let host_key = host_key::load_or_create(dir)?.id();
-        let tls = known.tls(&certificate.issued)?;
+        let tls = joined.tls(&certificate.issued)?;
+
+        let given = join.map(|target| target.server().to_owned());
         let mut addresses = read_servers(dir);
-        let joined = join.map(|join| join.server().to_owned());
-        addresses.extend(joined.clone());
-
-        // The first one has worked, and may not be among the endpoints.
-        let joined = joined.or_else(|| addresses.first().cloned());
-
-        if addresses.is_empty() {
-            return Err(no_server(dir));
+        if let Some(given) = &given {
+            addresses.push(given.clone());
         }
 
+        // The first one has worked, and may not be among the endpoints.
+        let Some(joined_through) = given.or_else(|| addresses.first().cloned()) else {
+            return Err(no_server(dir));
+        };
+
         let servers = ServerPool::new(addresses, tls);
-        joined.into_iter().for_each(|address| servers.set_joined(address));
+        servers.set_joined(joined_through);
 
         Ok(Self {
-            known,
+            joined,
             servers,
             host_key,
         })
@@ -114,7 +125,7 @@ impl JoinedWorker {
 
     /// The settings of the cluster.
     pub fn cluster(&self) -> &ClusterSettings {
-        &self.known.cluster
+        &self.joined.cluster
     }
 
     /// An API client with the certificate of the node.
@@ -126,17 +137,8 @@ impl JoinedWorker {
     ///
     /// # Errors
     /// The node has none yet, and a temporary one cannot be created.
-    pub fn serving(
-        &self,
-        node: (&str, IpAddr),
-    ) -> Result<
-        (
-            watch::Sender<nodeagent::ServerTls>,
-            watch::Receiver<nodeagent::ServerTls>,
-        ),
-        Failure,
-    > {
-        self.known.serving(node)
+    pub fn serving(&self, name: &str, address: IpAddr) -> Result<ServingChannel, Failure> {
+        self.joined.serving(name, address)
     }
 
     /// Connects to each address that `moved` reports for a server, for as long as the result is polled.
@@ -154,13 +156,14 @@ impl JoinedWorker {
         self,
         client: kube::Client,
         names: Vec<String>,
-        (mode, agent): (TunnelMode, SocketAddr),
+        mode: TunnelMode,
+        agent: SocketAddr,
         serving: watch::Sender<nodeagent::ServerTls>,
     ) {
         let tunnel = NodeTunnel::new(mode, agent);
 
-        Arc::new(self.known)
-            .keep(client, self.servers, (names, self.host_key, tunnel), serving)
+        Arc::new(self.joined)
+            .keep(client, self.servers, names, self.host_key, tunnel, serving)
             .await;
     }
 }
@@ -170,25 +173,32 @@ impl JoinedWorker {
 /// # Errors
 /// The node has not joined yet, or no server answers.
 pub async fn readiness(dir: &Path) -> Result<WorkerReadiness, Failure> {
-    let known = JoinedCluster::read(dir)?;
+    let joined = JoinedCluster::read(dir)?;
 
     let certificate = NodeCertificate::load(dir, NodeCertificateKind::Client, Timestamp::now())
         .ok_or_else(|| expired(dir))?;
 
     let name = certificate.issued.common_name().unwrap_or_default();
-    let name = name.trim_start_matches("system:node:").to_owned();
-    let servers = ServerPool::new(read_servers(dir), known.tls(&certificate.issued)?);
+    let name = name.trim_start_matches(NODE_USER_PREFIX).to_owned();
+
+    let servers = ServerPool::new(read_servers(dir), joined.tls(&certificate.issued)?);
     let client = controller_runtime::Client::new(transport::client(&servers, "kontiki", None));
 
     let found = client
-        .get::<NodeObject>(&ResourceType::of::<NodeObject>(), "", &name)
+        .get::<NodeObject>(&ResourceType::of::<NodeObject>(), NO_NAMESPACE, &name)
         .await;
 
     let found = found.step(&format!("cannot read the node {name}"))?;
 
+    let unready_message = if node::is_ready(&found) {
+        None
+    } else {
+        Some(node::unready_message(&found))
+    };
+
     Ok(WorkerReadiness {
-        unready_message: (!node::is_ready(&found)).then(|| node::unready_message(&found)),
         name,
+        unready_message,
     })
 }
 
@@ -226,8 +236,12 @@ impl JoinedCluster {
         let authority = dir.join(join::AUTHORITY);
         let now = Timestamp::now();
 
-        let certificate =
-            NodeCertificate::load(dir, NodeCertificateKind::Client, now).filter(|_| authority.exists());
+        // A certificate without the authority is of no use.
+        let certificate = if authority.exists() {
+            NodeCertificate::load(dir, NodeCertificateKind::Client, now)
+        } else {
+            None
+        };
 
         let is_early = certificate
             .as_ref()
@@ -235,7 +249,8 @@ impl JoinedCluster {
 
         let replaced = match join {
             Some(target) if certificate.is_none() => {
-                return target.join(dir, own).await.and_then(|()| Self::read(dir));
+                target.join(dir, own).await?;
+                return Self::read(dir);
             }
             Some(target) if is_early => target.join(dir, own).await.is_ok(),
             Some(_) | None => false,
@@ -277,7 +292,7 @@ impl JoinedCluster {
 
     fn check_name(&self, certificate: &NodeCertificate, name: &str) -> Result<(), Failure> {
         let user = certificate.issued.common_name().unwrap_or_default();
-        let before = user.trim_start_matches("system:node:");
+        let before = user.trim_start_matches(NODE_USER_PREFIX);
 
         if before == name {
             return Ok(());
@@ -300,16 +315,7 @@ impl JoinedCluster {
 
     /// The serving certificate of the node agent. Until the cluster has signed one, it is a temporary one that the API server
     /// does not accept.
-    fn serving(
-        &self,
-        (name, address): (&str, IpAddr),
-    ) -> Result<
-        (
-            watch::Sender<nodeagent::ServerTls>,
-            watch::Receiver<nodeagent::ServerTls>,
-        ),
-        Failure,
-    > {
+    fn serving(&self, name: &str, address: IpAddr) -> Result<ServingChannel, Failure> {
         let now = Timestamp::now();
 
         let issued = match NodeCertificate::load(&self.dir, NodeCertificateKind::Serving, now) {
@@ -338,47 +344,46 @@ impl JoinedCluster {
         self: Arc<Self>,
         client: kube::Client,
         servers: Arc<ServerPool>,
-        (names, host_key, tunnel): (Vec<String>, String, NodeTunnel),
+        names: Vec<String>,
+        host_key: String,
+        tunnel: NodeTunnel,
         serving: watch::Sender<nodeagent::ServerTls>,
     ) {
         let name = names[0].clone();
 
-        let trust = || {
+        let use_new_authorities = || {
             serving.send_modify(|tls| tls.client_ca_pem = self.authorities.pem());
             let own = NodeCertificate::load(&self.dir, NodeCertificateKind::Client, Timestamp::now());
 
-            if let Some(Ok(tls)) = own.map(|own| self.tls(&own.issued)) {
+            if let Some(own) = own
+                && let Ok(tls) = self.tls(&own.issued)
+            {
                 servers.set_tls(tls);
             }
         };
 
+        let follow_authorities = || self.authorities.follow(client.clone(), &use_new_authorities);
+        let report_authorities = || self.authorities.report(client.clone(), &self.dir, &name);
+        let publish_host_key = || annotation::keep(client.clone(), &name, HOST_KEY, &host_key);
+        let follow_servers = || self.clone().follow_servers(client.clone(), servers.clone());
+        let renew_client = || {
+            self.clone()
+                .renew_client(client.clone(), servers.clone(), name.clone())
+        };
+        let renew_serving = || {
+            self.clone()
+                .renew_serving(client.clone(), &names, &tunnel, serving.clone())
+        };
+
         tokio::join!(
-            retrying("authorities", || self.authorities.follow(client.clone(), &trust)),
-            retrying("authority-report", || self.authorities.report(
-                client.clone(),
-                &self.dir,
-                &name
-            )),
-            retrying("host-key", || annotation::keep(
-                client.clone(),
-                &name,
-                HOST_KEY,
-                &host_key
-            )),
+            retrying("authorities", follow_authorities),
+            retrying("authority-report", report_authorities),
+            retrying("host-key", publish_host_key),
             retrying("tunnel", || tunnel.keep(&servers, client.clone(), &name)),
-            retrying("server-list", || self
-                .clone()
-                .follow_servers(client.clone(), servers.clone())),
+            retrying("server-list", follow_servers),
             retrying("server-check", || servers.check()),
-            retrying("client-certificate", || self.clone().renew_client(
-                client.clone(),
-                servers.clone(),
-                name.clone()
-            )),
-            retrying("serving-certificate", || {
-                self.clone()
-                    .renew_serving(client.clone(), (&names, &tunnel), serving.clone())
-            }),
+            retrying("client-certificate", renew_client),
+            retrying("serving-certificate", renew_serving),
         );
     }
 
@@ -447,13 +452,14 @@ impl JoinedCluster {
     async fn renew_serving(
         self: Arc<Self>,
         client: kube::Client,
-        (names, tunnel): (&[String], &NodeTunnel),
+        names: &[String],
+        tunnel: &NodeTunnel,
         serving: watch::Sender<nodeagent::ServerTls>,
     ) {
         let mut current = NodeCertificate::load(&self.dir, NodeCertificateKind::Serving, Timestamp::now())
             .filter(|known| known.issued.is_for(names) && !known.issued.is_early(Timestamp::now()));
 
-        registered(client.clone(), &names[0], &names[1..]).await;
+        wait_until_registered(client.clone(), &names[0], &names[1..]).await;
         let client = controller_runtime::Client::new(client);
 
         loop {
@@ -480,6 +486,10 @@ impl JoinedCluster {
         names: &[String],
         tunnel: &NodeTunnel,
     ) -> Result<NodeCertificate, certificates::CertificateRequestError> {
+        // The names begin with that of the node and its own address.
+        const NAME_ONLY: usize = 1;
+        const NAME_AND_ADDRESS: usize = 2;
+
         let request = |count: usize| {
             NodeCertificate::request(
                 client,
@@ -489,7 +499,7 @@ impl JoinedCluster {
             )
         };
 
-        if names.len() > 2 {
+        if names.len() > NAME_AND_ADDRESS {
             if let Ok(answer) = tokio::time::timeout(OPTIONAL_MAX, request(names.len())).await {
                 return answer;
             }
@@ -500,14 +510,14 @@ impl JoinedCluster {
         }
 
         tokio::select! {
-            answer = request(2) => answer,
-            _ = futures::future::join(tokio::time::sleep(OPTIONAL_MAX), tunnel.needed()) => request(1).await,
+            answer = request(NAME_AND_ADDRESS) => answer,
+            _ = futures::future::join(tokio::time::sleep(OPTIONAL_MAX), tunnel.needed()) => request(NAME_ONLY).await,
         }
     }
 }
 
 /// Waits until the Node object has the addresses.
-async fn registered(client: kube::Client, name: &str, wanted: &[String]) {
+async fn wait_until_registered(client: kube::Client, name: &str, wanted: &[String]) {
     let source = WatchSource::all(&ResourceType::of::<NodeObject>()).fields(&format!("metadata.name={name}"));
     let mut nodes = TypedWatcher::<NodeObject>::new(controller_runtime::Client::new(client), source);
 

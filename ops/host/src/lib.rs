@@ -1,9 +1,12 @@
 //! The commands that check and change a host: `kontiki check`, `install`, `uninstall` and `upgrade`.
 //!
+//! Start with [`check`] for what a host needs, and with [`install`] for what Kontiki puts on it.
+//!
 //! | Modules | Responsibility |
 //! |---|---|
 //! | `role`, `files` | what an installation runs, and its files |
 //! | `containerd`, `own_runtime` | the configuration of a containerd that Kontiki starts, and its service on an installed host |
+//! | `cni_plugins` | copies the standard CNI plugins to where containerd finds them |
 //! | `check`, `connectivity`, `finding` | check a host, and the network of a cluster |
 //! | `data_disk` | waits at each start for the disk with the data directory |
 //! | `packages` | the commands that install what a host lacks |

@@ -42,22 +42,21 @@ impl PidNamespace {
             return Ok(Self::Own(pid));
         }
 
-        let is_older = !host.init_pid_file().exists() && cgroup::has_processes(&host.cgroup());
-
-        if is_older || !host.has_own_root() {
+        let is_from_older_version = !host.init_pid_file().exists() && cgroup::has_processes(&host.cgroup());
+        if is_from_older_version || !host.has_own_root() {
             return Ok(Self::Machine);
         }
 
         // What is left belongs to a namespace that is ending, or to a start that was interrupted.
         cgroup::kill_all(&host.cgroup())?;
 
-        let record = |text: &str| {
-            std::fs::write(host.init_pid_file(), text).step("cannot write the pid file of process 1")
-        };
+        // With the empty file, the processes of an interrupted start do not look like those of an older version.
+        let what = "cannot write the pid file of process 1";
+        File::create(host.init_pid_file()).step(what)?;
 
-        record("")?;
         let pid = start(host)?;
-        record(&pid.to_string())?;
+        std::fs::write(host.init_pid_file(), pid.to_string()).step(what)?;
+
         Ok(Self::Own(pid))
     }
 
@@ -66,14 +65,14 @@ impl PidNamespace {
     /// # Errors
     /// Process 1 has ended, or the program cannot be started.
     pub fn spawn(self, host: &HostLayout, command: &mut Command) -> Result<Child, Failure> {
-        apart(|| {
+        on_own_thread(|| {
             match self {
                 Self::Own(pid) => {
                     for kind in ["ns/pid", "ns/uts", "ns/ipc"] {
                         enter(&processes::file(pid, kind))?;
                     }
                 }
-                Self::Machine => name(host)?,
+                Self::Machine => set_hostname(host)?,
             }
 
             command.spawn().step("cannot start the host's process")
@@ -89,7 +88,7 @@ pub fn in_mounts<T: Send>(
     host: &HostLayout,
     work: impl FnOnce() -> Result<T, Failure> + Send,
 ) -> Result<T, Failure> {
-    apart(|| {
+    on_own_thread(|| {
         // A thread can only enter a mount namespace if it shares no working directory and root with others.
         unshare(CloneFlags::CLONE_FS).step("cannot separate a thread")?;
         enter(&host.mounts_file())?;
@@ -99,35 +98,39 @@ pub fn in_mounts<T: Send>(
 
 /// The id of process 1. The pid file alone does not show that it runs, because another process may have got the same id.
 fn running(host: &HostLayout) -> Option<i32> {
-    let pid = std::fs::read_to_string(host.init_pid_file())
-        .ok()?
-        .trim()
-        .parse()
-        .ok()?;
+    let recorded = std::fs::read_to_string(host.init_pid_file()).ok()?;
+    let pid = recorded.trim().parse().ok()?;
 
-    let identity = |file: &Path| {
-        std::fs::metadata(file)
-            .ok()
-            .map(|found| (found.dev(), found.ino()))
-    };
+    // The line has the id in each namespace, the innermost last.
+    let status = std::fs::read_to_string(processes::file(pid, "status")).ok()?;
+    let is_first = status
+        .lines()
+        .any(|line| line.starts_with("NSpid:") && line.ends_with("\t1"));
 
-    let wanted = [
+    if !is_first {
+        return None;
+    }
+
+    let namespaces = [
         ("ns/mnt", host.mounts_file()),
         ("ns/net", host.namespace_file()),
         ("ns/pid", processes::file(pid, "root/proc/1/ns/pid")),
     ];
 
-    let is_in = |kind: &str, file: &Path| {
-        identity(&processes::file(pid, kind)).is_some_and(|own| Some(own) == identity(file))
-    };
+    for (kind, of_host) in namespaces {
+        if !is_same_file(&processes::file(pid, kind), &of_host) {
+            return None;
+        }
+    }
 
-    let status = std::fs::read_to_string(processes::file(pid, "status")).ok()?;
+    Some(pid)
+}
 
-    let is_first = status
-        .lines()
-        .any(|line| line.starts_with("NSpid:") && line.ends_with("\t1"));
-
-    (is_first && wanted.iter().all(|(kind, file)| is_in(kind, file))).then_some(pid)
+fn is_same_file(one: &Path, other: &Path) -> bool {
+    match (one.metadata(), other.metadata()) {
+        (Ok(one), Ok(other)) => one.dev() == other.dev() && one.ino() == other.ino(),
+        _ => false,
+    }
 }
 
 fn start(host: &HostLayout) -> Result<i32, Failure> {
@@ -135,15 +138,13 @@ fn start(host: &HostLayout) -> Result<i32, Failure> {
     let tracked = cgroup::ensure(&host.cgroup())?;
     std::fs::write(&script, SCRIPT).step("cannot write the script of process 1")?;
     let net = File::open(host.namespace_file()).step("cannot open the host's network namespace")?;
-    let mut command = Command::new("sh");
 
+    let mut command = Command::new("sh");
     command
         .arg(script)
         .arg(tracked)
         .env_clear()
-        .env("PATH", shell::path());
-
-    command
+        .env("PATH", shell::path())
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .stderr(Stdio::null())
@@ -155,22 +156,21 @@ fn start(host: &HostLayout) -> Result<i32, Failure> {
         unshare(CloneFlags::CLONE_NEWPID | CloneFlags::CLONE_NEWIPC)
             .step("cannot create the host's PID namespace")?;
 
-        name(host)?;
+        set_hostname(host)?;
         std::fs::create_dir_all(NEW_PROC).step("cannot create a directory for the host's /proc")?;
-        let mut child = command.spawn().step("cannot start process 1 of the host")?;
-        let mut said = String::new();
 
-        let read = child
+        let mut child = command.spawn().step("cannot start process 1 of the host")?;
+        let mut output = String::new();
+        child
             .stdout
             .take()
             .expect("a piped stdout")
-            .read_to_string(&mut said);
+            .read_to_string(&mut output)
+            .step("cannot read the progress of process 1")?;
 
-        read.step("cannot read the progress of process 1")?;
-
-        if !said.ends_with("ready\n") {
+        if !output.ends_with("ready\n") {
             return Err(
-                Failure::new(FailureCode::Other, "process 1 of the host did not start").why(said.trim()),
+                Failure::new(FailureCode::Other, "process 1 of the host did not start").why(output.trim()),
             );
         }
 
@@ -196,7 +196,7 @@ fn replace_proc() -> std::io::Result<()> {
 }
 
 /// Gives this thread the name of the host, which pods in the host's network see.
-fn name(host: &HostLayout) -> Result<(), Failure> {
+fn set_hostname(host: &HostLayout) -> Result<(), Failure> {
     unshare(CloneFlags::CLONE_NEWUTS)
         .and_then(|()| nix::unistd::sethostname(&host.name))
         .step("cannot set the name of the host")
@@ -208,6 +208,6 @@ fn enter(namespace: &Path) -> Result<(), Failure> {
 }
 
 /// Does some work in a thread of its own, whose namespaces end with it.
-fn apart<T: Send>(work: impl FnOnce() -> T + Send) -> T {
+fn on_own_thread<T: Send>(work: impl FnOnce() -> T + Send) -> T {
     std::thread::scope(|scope| scope.spawn(work).join().expect("the thread does not panic"))
 }

@@ -1,9 +1,20 @@
 //! `kontiki local`: clusters on this machine. Each host of a cluster is a set of namespaces and cgroups that contains a
-//! container runtime and a kontiki process. Only the connection to the internet ([`outside`])
+//! container runtime and a kontiki process. Only the connection to the internet (`egress`)
 //! changes the machine's own network configuration, until the cluster is deleted.
 //!
 //! The directory of a cluster has a folder for each of its hosts. The first server exists in every cluster. The
 //! server or worker node in the process of a host is composed in `src/cli/local/host.rs`.
+//!
+//! Start with `start`, which creates a cluster, and with `init`, which gives a host its process 1.
+//!
+//! | Modules | Responsibility |
+//! |---|---|
+//! | `start`, `single` | create and start a cluster, and add, remove or disconnect one host |
+//! | `layout`, `settings`, `clusters`, `lookup` | the files of a cluster, and how a command finds it |
+//! | `init`, `root`, `cgroup`, `containerd` | the namespaces, mounts, cgroups and container runtime of a host |
+//! | `network`, `egress` | the network between the hosts, and their connection to the internet |
+//! | `balancer`, `published` | forward ports of this machine to the API servers and to Services |
+//! | `images`, `logs` | load images into the hosts, and show their logs |
 
 mod balancer;
 mod caller;
@@ -63,6 +74,7 @@ pub fn delete(name: &str, progress: &ProgressReporter) -> Result<(), Failure> {
     }
 
     need_root("it removes namespaces, mounts and cgroups")?;
+
     let step = progress.step("stopping");
     let hosts = hosts(&cluster);
     stop_processes(&hosts, STOP_MAX);
@@ -76,6 +88,7 @@ pub fn delete(name: &str, progress: &ProgressReporter) -> Result<(), Failure> {
 
     network::remove_switch(&cluster);
     std::fs::remove_dir_all(cluster.dir()).step("cannot delete the cluster's directory")?;
+
     step.done(&format!("cluster {name} deleted"));
     Ok(())
 }
@@ -88,6 +101,7 @@ pub fn stop(name: &str, progress: &ProgressReporter) -> Result<(), Failure> {
     let cluster = existing(name)?;
     need_root("the cluster's processes belong to root")?;
     let hosts = hosts(&cluster);
+
     let step = progress.step("stopping");
     stop_processes(&hosts, ORDERLY_STOP_MAX);
 
@@ -201,20 +215,10 @@ pub fn remove_ports(name: &str, ports: &[u16], progress: &ProgressReporter) -> R
         .iter()
         .find(|port| settings.ports.iter().all(|known| known.port != **port))
     {
-        let known: Vec<String> = settings.ports.iter().map(ToString::to_string).collect();
+        let what = format!("cluster {name} does not publish port {unknown}");
+        let why = format!("its ports are: {}", port_list(&settings.ports));
 
-        return Err(Failure::new(
-            FailureCode::NotFound,
-            format!("cluster {name} does not publish port {unknown}"),
-        )
-        .why(format!(
-            "its ports are: {}",
-            if known.is_empty() {
-                "none".into()
-            } else {
-                known.join(", ")
-            }
-        )));
+        return Err(Failure::new(FailureCode::NotFound, what).why(why));
     }
 
     settings.ports.retain(|known| !ports.contains(&known.port));
@@ -236,18 +240,18 @@ fn publish_ports(
     }
 
     wanted.write(cluster)?;
-    let ports: Vec<String> = wanted.ports.iter().map(ToString::to_string).collect();
-
-    step.done(&format!(
-        "published ports: {}",
-        if ports.is_empty() {
-            "none".into()
-        } else {
-            ports.join(", ")
-        }
-    ));
+    step.done(&format!("published ports: {}", port_list(&wanted.ports)));
 
     Ok(())
+}
+
+fn port_list(ports: &[PublishedPort]) -> String {
+    if ports.is_empty() {
+        return "none".to_owned();
+    }
+
+    let texts: Vec<String> = ports.iter().map(ToString::to_string).collect();
+    texts.join(", ")
 }
 
 /// Loads images into a cluster's hosts.
@@ -265,16 +269,15 @@ fn load(cluster: &ClusterLayout, given: &[String], progress: &ProgressReporter) 
     hosts.retain(layout::HostLayout::has_node);
 
     for from in given {
-        let shown = match from.as_str() {
-            "-" => "from standard input",
-            from => from
-                .rsplit_once('/')
-                .filter(|_| Path::new(from).is_file())
-                .map_or(from, |(_, file)| file),
+        let shown = match from.rsplit_once('/') {
+            Some((_, file)) if Path::new(from).is_file() => file,
+            None if from == "-" => "from standard input",
+            _ => from.as_str(),
         };
 
         let step = progress.step(&format!("image {shown}"));
         images::load(&hosts, from)?;
+
         let names: Vec<&str> = hosts.iter().map(|host| host.name.as_str()).collect();
         step.done(&format!("image {shown} loaded into {}", names.join(", ")));
     }

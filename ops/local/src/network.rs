@@ -1,7 +1,7 @@
 //! Creates the network and mount namespaces of a host, so that a node does not change the machine's own configuration.
 //!
 //! A host has one interface, connected to the switch's bridge. It has a route for the Service range, because without one
-//! the kernel rejects packets to a Service address before any rule sees them. [`super::outside`] adds the default route.
+//! the kernel rejects packets to a Service address before any rule sees them. [`super::egress`] adds the default route.
 
 use std::path::Path;
 

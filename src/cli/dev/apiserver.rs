@@ -169,7 +169,7 @@ pub(super) fn run() -> Result<(), Failure> {
         described => described?,
     };
 
-    if let Some(FlagNotice::Warning(text)) = &described.test.switches.notice {
+    if let Some(FlagNotice::Warning(text)) = &described.test.options.notice {
         tracing::warn!("{text}");
     }
 
@@ -233,13 +233,13 @@ fn describe(words: &[OsString], is_exact: bool) -> Result<ApiServerDescription, 
         .iter()
         .any(|name| name == SERVICE_ACCOUNT)
     {
-        test.switches
+        test.options
             .plugins
             .disable(SERVICE_ACCOUNT)
             .expect("a plugin of upstream");
     }
 
-    test.switches.notice = ignored(&matches, &flags).map(FlagNotice::Warning);
+    test.options.notice = ignored(&matches, &flags).map(FlagNotice::Warning);
     let cluster = wanted(&flags.service_cluster_ip_range)?;
 
     Ok(ApiServerDescription {
@@ -367,7 +367,7 @@ fn refusing(words: &[OsString], failure: &Failure) -> Option<ApiServerDescriptio
         .collect();
 
     let text = lines.join("; ").replacen("error: ", "kontiki: ", 1);
-    described.test.switches.notice = Some(FlagNotice::Refusal(text));
+    described.test.options.notice = Some(FlagNotice::Refusal(text));
     Some(described)
 }
 
@@ -395,7 +395,7 @@ impl ApiServerDescription {
         let mut audit = flags.audit.options();
 
         // Upstream writes no log without a path.
-        audit.disabled |= test.switches.standalone.is_some() && audit.log_path.is_none();
+        audit.disabled |= test.options.standalone.is_some() && audit.log_path.is_none();
 
         Ok(ServerConfig {
             features: None,
@@ -452,7 +452,7 @@ impl ApiServerFlags {
         Ok(TestServer {
             serving,
             client_authorities,
-            switches: ServerOptions::default(),
+            options: ServerOptions::default(),
             signer: None,
             service_ranges: None,
             webhook_credentials: None,

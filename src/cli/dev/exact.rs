@@ -203,7 +203,7 @@ impl ExactFlags {
         settings.extend(admission.settings);
         let authentication = authentication(shared, access)?;
 
-        test.switches = ServerOptions {
+        test.options = ServerOptions {
             plugins: self.plugins(shared.disabled_plugins)?,
             collects_garbage: self.enable_garbage_collector.unwrap_or(true),
             allows_privileged: self.allow_privileged.unwrap_or(false),

@@ -50,7 +50,7 @@ fn the_ordinary_mode_warns_of_the_flags_that_it_ignores() {
         describe(&words(&dir, more), false)
             .expect("accepted")
             .test
-            .switches
+            .options
             .notice
     };
 
@@ -138,7 +138,7 @@ fn the_exact_mode_refuses_what_it_cannot_do() {
         let notice = refusing(&words, &failure)
             .expect("a server that reports it")
             .test
-            .switches
+            .options
             .notice;
 
         let Some(FlagNotice::Refusal(text)) = notice else {
@@ -158,7 +158,7 @@ fn the_exact_mode_reads_flags_as_upstream_does() {
         --enable-admission-plugins= --disable-admission-plugins=EventRateLimit --service-cluster-ip-range=fd00::1/112,10.1.0.0/16";
 
     let ApiServerDescription { test, access, .. } = describe(&words(&dir, more), true).expect("accepted");
-    assert!(!test.switches.allows_privileged && test.switches.notice.is_none());
+    assert!(!test.options.allows_privileged && test.options.notice.is_none());
 
     assert_eq!(
         access.authorizers,
