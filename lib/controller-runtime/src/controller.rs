@@ -1,4 +1,7 @@
 //! Runs a controller: takes due keys, reconciles each and retries failures. A panic is a failure of one key.
+//!
+//! A controller implements [`Reconcile`] and passes itself to [`run`]. The queue never gives a key to two workers at
+//! once, so a reconcile function needs no lock for the state of its key.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -29,7 +32,7 @@ pub enum Action {
 
 /// A controller: reads its caches, plans and executes.
 pub trait Reconcile: Send + Sync + 'static {
-    /// Name in logs.
+    /// Identifies the controller in logs, metrics and the count of panics.
     fn name(&self) -> &'static str;
 
     /// Brings the state of one key a step closer to the desired state. The result must not depend on the
@@ -38,12 +41,12 @@ pub trait Reconcile: Send + Sync + 'static {
 }
 
 /// [`Reconcile`] with a boxed future, so that the loop below is compiled once and not per controller.
-trait Controller: Send + Sync {
+trait DynController: Send + Sync {
     fn name(&self) -> &'static str;
     fn reconcile<'a>(&'a self, key: &'a ObjectKey) -> BoxFuture<'a, Result<Action, kube::Error>>;
 }
 
-impl<R: Reconcile> Controller for R {
+impl<R: Reconcile> DynController for R {
     fn name(&self) -> &'static str {
         Reconcile::name(self)
     }
@@ -66,15 +69,18 @@ pub fn run<R: Reconcile>(
 }
 
 fn run_controller(
-    controller: Arc<dyn Controller>,
+    controller: Arc<dyn DynController>,
     queue: WorkQueue,
     workers: usize,
     ready: Vec<BoxFuture<'static, ()>>,
     cancel: CancellationToken,
 ) -> BoxFuture<'static, ()> {
     Box::pin(async move {
-        for cache in ready {
-            if cancel.run_until_cancelled(cache).await.is_none() {
+        // A controller would take an object that its cache still lacks for a deleted one.
+        for cache_synced in ready {
+            let synced = cancel.run_until_cancelled(cache_synced).await;
+
+            if synced.is_none() {
                 return;
             }
         }
@@ -90,7 +96,7 @@ fn run_controller(
                 tokio::select! {
                     biased;
                     () = cancel.cancelled() => {}
-                    () = work(&*controller, &queue) => {}
+                    () = run_worker(&*controller, &queue) => {}
                 }
             });
         }
@@ -103,31 +109,35 @@ fn run_controller(
     })
 }
 
-async fn work(controller: &dyn Controller, queue: &WorkQueue) {
+async fn run_worker(controller: &dyn DynController, queue: &WorkQueue) {
     loop {
         let key = queue.next().await;
         let reconciled = panics::contained(controller.name(), &key, controller.reconcile(&key)).await;
 
-        let Some(result) = reconciled else {
-            queue.add_panicked(key.clone());
-            queue.done(&key);
-            continue;
-        };
+        match reconciled {
+            Some(Ok(action)) => requeue(queue, &key, action),
+            Some(Err(error)) => {
+                let message = failure::message(&error);
+                tracing::debug!(controller = controller.name(), %key, error = %message, "reconcile failed, retrying");
 
-        match result {
-            Ok(Action::AwaitChange) => queue.forget(&key),
-            Ok(Action::RequeueAfter(pause)) => {
-                queue.forget(&key);
-                queue.add_after(key.clone(), pause.max(PAUSE_MIN));
-            }
-            Ok(Action::Retry) => queue.add_failed(key.clone()),
-            Err(error) => {
-                let what = failure::message(&error);
-                tracing::debug!(controller = controller.name(), %key, error = %what, "reconcile failed, retrying");
                 queue.add_failed(key.clone());
             }
+            None => queue.add_panicked(key.clone()),
         }
 
+        // Only now may another worker take the key.
         queue.done(&key);
+    }
+}
+
+/// A success resets the back-off of the key, and a retry extends it.
+fn requeue(queue: &WorkQueue, key: &ObjectKey, action: Action) {
+    match action {
+        Action::AwaitChange => queue.forget(key),
+        Action::RequeueAfter(pause) => {
+            queue.forget(key);
+            queue.add_after(key.clone(), pause.max(PAUSE_MIN));
+        }
+        Action::Retry => queue.add_failed(key.clone()),
     }
 }

@@ -1,5 +1,15 @@
 //! Follows collections of the API, caches them, and runs controllers over the caches.
 //!
+//! A change passes through these modules, which are best read in this order:
+//!
+//! 1. `reflector` lists and watches the objects that a [`WatchSource`] selects.
+//! 2. [`cache`] keeps and indexes them, and calls its listeners with each [`CacheChange`].
+//! 3. [`queue`] holds the keys that the listeners add, and gives each key to one worker at a time.
+//! 4. [`controller`] runs the workers, which call [`Reconcile::reconcile`] and requeue the key as its [`Action`] says.
+//!
+//! A reconcile function writes through [`client`], classifies errors with [`failure`] and reports through [`events`].
+//! With [`expectations`] it waits until its caches contain its own writes. [`watch`] is for callers that need no cache.
+//!
 //! This crate decides when a key is due, how often a failure is retried and what a view of the cluster
 //! contains. It does not decide what a controller does with a view, and it reaches the API server only
 //! through the client it is given.

@@ -101,13 +101,15 @@ impl WatchSource {
         }
     }
 
-    fn request(&self, query: &[(&str, &str)], metadata: &'static str) -> http::Request<Vec<u8>> {
-        let mut request = request(
-            "GET",
-            self.path(query),
-            self.metadata_only.then_some(metadata),
-            Vec::new(),
-        );
+    /// `accept_metadata` is the media type that asks for metadata only. It differs between lists and watches.
+    fn request(&self, query: &[(&str, &str)], accept_metadata: &'static str) -> http::Request<Vec<u8>> {
+        let accept = if self.metadata_only {
+            Some(accept_metadata)
+        } else {
+            None
+        };
+        let body = Vec::new();
+        let mut request = request("GET", self.path(query), accept, body);
 
         if !self.needs_managed_fields {
             request
@@ -119,14 +121,21 @@ impl WatchSource {
     }
 
     pub(crate) fn path(&self, query: &[(&str, &str)]) -> String {
-        let selectors = [
-            ("fieldSelector", self.fields.as_str()),
-            ("labelSelector", self.labels.as_str()),
-        ];
+        let mut query = query.to_vec();
 
-        let selectors = selectors.into_iter().filter(|(_, selector)| !selector.is_empty());
-        let query: Vec<(&str, &str)> = query.iter().copied().chain(selectors).collect();
-        with_query(self.resource.path(&self.namespace, "", ""), &query)
+        if !self.fields.is_empty() {
+            query.push(("fieldSelector", &self.fields));
+        }
+
+        if !self.labels.is_empty() {
+            query.push(("labelSelector", &self.labels));
+        }
+
+        let no_name = "";
+        let no_subresource = "";
+        let collection = self.resource.path(&self.namespace, no_name, no_subresource);
+
+        with_query(collection, &query)
     }
 }
 
@@ -162,7 +171,7 @@ pub(crate) fn follow(
     };
 
     // Boxed, because the stream moves it in each step.
-    let follower = Box::new(Reflector {
+    let reflector = Box::new(Reflector {
         client,
         decoder,
         from: None,
@@ -170,9 +179,9 @@ pub(crate) fn follow(
         pause: BACKOFF_MIN,
     });
 
-    futures::stream::unfold(follower, |mut follower| async move {
-        let update = follower.next().await;
-        Some((update, follower))
+    futures::stream::unfold(reflector, |mut reflector| async move {
+        let event = reflector.next().await;
+        Some((event, reflector))
     })
     .boxed()
 }
@@ -226,19 +235,22 @@ struct MinimalObject {
 impl Reflector {
     async fn next(&mut self) -> ReflectorEvent {
         loop {
-            let Some(step) = panics::contained("reflector", "", self.step()).await else {
-                self.from = None;
-                self.watch = None;
+            let no_object = "";
+
+            let Some(step) = panics::contained("reflector", no_object, self.step()).await else {
+                // The panic may have lost a change.
+                self.require_list();
                 self.back_off().await;
                 continue;
             };
 
             match step {
-                Ok(Some(update)) => return update,
+                Ok(Some(event)) => return event,
                 Ok(None) => {}
                 Err(error) => {
-                    let what = failure::message(&error);
-                    tracing::debug!(resource = %self.decoder.source.resource.plural, error = %what, "watch failed, retrying");
+                    let message = failure::message(&error);
+                    tracing::debug!(resource = %self.decoder.source.resource.plural, error = %message, "watch failed, retrying");
+
                     self.watch = None;
 
                     if failure::is_expired(&error) {
@@ -251,10 +263,13 @@ impl Reflector {
         }
     }
 
+    /// Lists, opens a watch or reads one line of it, whichever is due.
+    ///
     /// The futures of requests are boxed, so that the one for each event is small.
     async fn step(&mut self) -> Result<Option<ReflectorEvent>, kube::Error> {
         let Some(from) = &mut self.from else {
-            return Box::pin(self.list()).await.map(Some);
+            let event = Box::pin(self.list()).await?;
+            return Ok(Some(event));
         };
 
         let Some(watch) = &mut self.watch else {
@@ -268,14 +283,13 @@ impl Reflector {
 
         match watch.lines.next().await {
             Ok(Some(line)) => {
-                let update = self.decoder.event(text(line)?, from)?;
+                let event = self.decoder.event(text(line)?, from)?;
 
-                if update.is_none() {
-                    self.from = None;
-                    self.watch = None;
+                if event.is_none() {
+                    self.require_list();
                 }
 
-                Ok(update)
+                Ok(event)
             }
             // The watch has ended or the connection broke. The next watch resumes after the last complete
             // line.
@@ -295,6 +309,11 @@ impl Reflector {
         }
     }
 
+    fn require_list(&mut self) {
+        self.from = None;
+        self.watch = None;
+    }
+
     async fn back_off(&mut self) {
         tokio::time::sleep(self.pause).await;
         self.pause = (self.pause * 2).min(BACKOFF_MAX);
@@ -303,31 +322,29 @@ impl Reflector {
     async fn list(&mut self) -> Result<ReflectorEvent, kube::Error> {
         let versions = self.decoder.source.versions.clone();
 
-        let _turn = match &versions {
+        let _permit = match &versions {
             Some(versions) => versions.listing.acquire().await.ok(),
             None => None,
         };
 
-        let response = self
-            .client
-            .send(self.decoder.source.request(&[], METADATA_ONLY_LIST))
-            .await?;
-
-        let mut listed = ListedObjects::default();
+        let request = self.decoder.source.request(&[], METADATA_ONLY_LIST);
+        let response = self.client.send(request).await?;
         self.decoder.is_lean = response.headers().contains_key(api_objects::lean::HEADER);
 
+        let body = response.into_body();
+        let mut listed = ListedObjects::default();
+
         let from = if self.decoder.is_lean {
-            self.decoder
-                .list_of_lines(response.into_body(), &mut listed)
-                .await?
+            self.decoder.list_of_lines(body, &mut listed).await?
         } else {
-            self.decoder.list(response.into_body(), &mut listed).await?
+            self.decoder.list(body, &mut listed).await?
         };
 
         let at = position(&from);
         self.from = Some(from);
         self.pause = BACKOFF_MIN;
         self.decoder.reported.clone_from(&listed.unreadable);
+
         Ok(ReflectorEvent::Replace(listed.objects, listed.unreadable, at))
     }
 
@@ -350,10 +367,10 @@ impl Reflector {
             HeaderValue::from_static("identity"),
         );
 
-        Ok(OpenWatch {
-            lines: LineSplitter::new(self.client.send(request).await?.into_body()),
-            begin,
-        })
+        let response = self.client.send(request).await?;
+        let lines = LineSplitter::new(response.into_body());
+
+        Ok(OpenWatch { lines, begin })
     }
 }
 
@@ -375,7 +392,8 @@ impl Decoder {
             }
         }
 
-        Ok(items.finish().map_err(kube::Error::SerdeError)?.resource_version)
+        let metadata = items.finish().map_err(kube::Error::SerdeError)?;
+        Ok(metadata.resource_version)
     }
 
     /// Like [`Decoder::list`], for the [lean form](api_objects::lean).
@@ -384,28 +402,32 @@ impl Decoder {
         let mut envelope = String::new();
 
         while let Some(line) = lines.next().await? {
-            match text(line)? {
-                item if item.starts_with('{') && !envelope.is_empty() => self.item(item, listed).await?,
-                other => envelope.push_str(other),
+            let line = text(line)?;
+
+            // The first line also begins with a brace, but it opens the list itself.
+            let is_item = line.starts_with('{') && !envelope.is_empty();
+
+            if is_item {
+                self.item(line, listed).await?;
+            } else {
+                envelope.push_str(line);
             }
         }
 
-        let misplaced = &mut |_: &str| Err(serde_json::Error::custom("an item does not begin a line"));
+        let mut refuse_item = |_: &str| Err(serde_json::Error::custom("an item does not begin a line"));
+        let metadata = json::list(&envelope, &mut refuse_item).map_err(kube::Error::SerdeError)?;
 
-        Ok(json::list(&envelope, misplaced)
-            .map_err(kube::Error::SerdeError)?
-            .resource_version)
+        Ok(metadata.resource_version)
     }
 
     async fn item(&mut self, text: &str, listed: &mut ListedObjects) -> Result<(), kube::Error> {
         match self.decode(text) {
             Ok(object) => listed.objects.push(object),
             Err(error) => {
-                let MinimalMetadata {
-                    namespace, name, uid, ..
-                } = self.report(text, &error)?;
+                let metadata = self.report(text, &error)?;
+                let key = ObjectKey::new(metadata.namespace, metadata.name);
 
-                listed.unreadable.insert(ObjectKey::new(namespace, name), uid);
+                listed.unreadable.insert(key, metadata.uid);
             }
         }
 
@@ -417,55 +439,59 @@ impl Decoder {
     /// Reads one line of a watch, and advances `from`. An event of type `ERROR` becomes an error. Returns `None` if a new list is
     /// needed.
     fn event(&mut self, line: &str, from: &mut String) -> Result<Option<ReflectorEvent>, kube::Error> {
-        let event = json::event(line).map_err(kube::Error::SerdeError)?;
+        let raw = json::event(line).map_err(kube::Error::SerdeError)?;
 
-        let update = match &*event.kind {
+        let event = match &*raw.kind {
             "ERROR" => {
-                let (status, _) = json::first::<Status>(event.object).map_err(kube::Error::SerdeError)?;
+                let (status, _) = json::first::<Status>(raw.object).map_err(kube::Error::SerdeError)?;
                 return Err(kube::Error::Api(status.boxed()));
             }
             "BOOKMARK" => {
                 let (bookmark, _) =
-                    json::object::<PartialObject>(event.object).map_err(kube::Error::SerdeError)?;
+                    json::object::<PartialObject>(raw.object).map_err(kube::Error::SerdeError)?;
 
                 *from = bookmark.metadata.resource_version;
                 ReflectorEvent::Advance(position(from))
             }
-            kind => match self.decode(event.object) {
+            "DELETED" => match self.decode(raw.object) {
                 Ok(object) => {
-                    object.resource_version().clone_into(from);
+                    self.advance_to(&*object, from);
+                    ReflectorEvent::Remove(object)
+                }
+                Err(error) => {
+                    self.report(raw.object, &error)?;
 
-                    if !self.reported.is_empty() {
-                        self.reported.remove(&object.key());
-                    }
-
-                    if kind == "DELETED" {
-                        ReflectorEvent::Remove(object)
-                    } else {
-                        ReflectorEvent::Put(object)
-                    }
+                    // An earlier state may have been passed on. A new list shows that the object is gone.
+                    return Ok(None);
+                }
+            },
+            _ => match self.decode(raw.object) {
+                Ok(object) => {
+                    self.advance_to(&*object, from);
+                    ReflectorEvent::Put(object)
                 }
                 // One object must not stop the whole collection.
                 Err(error) => {
-                    let MinimalMetadata {
-                        namespace,
-                        name,
-                        uid,
-                        resource_version,
-                    } = self.report(event.object, &error)?;
+                    let metadata = self.report(raw.object, &error)?;
+                    let key = ObjectKey::new(metadata.namespace, metadata.name);
 
-                    if kind == "DELETED" {
-                        // An earlier state may have been passed on. A new list shows that the object is gone.
-                        return Ok(None);
-                    }
-
-                    *from = resource_version;
-                    ReflectorEvent::Unreadable(ObjectKey::new(namespace, name), uid, position(from))
+                    *from = metadata.resource_version;
+                    ReflectorEvent::Unreadable(key, metadata.uid, position(from))
                 }
             },
         };
 
-        Ok(Some(update))
+        Ok(Some(event))
+    }
+
+    /// Moves `from` past a readable object. If the object becomes unreadable later, it is logged again.
+    fn advance_to(&mut self, object: &dyn ReflectedObject, from: &mut String) {
+        object.resource_version().clone_into(from);
+
+        // The key is allocated, and the map is almost always empty.
+        if !self.reported.is_empty() {
+            self.reported.remove(&object.key());
+        }
     }
 
     /// An object whose decoder panics counts as unreadable.
@@ -500,12 +526,9 @@ impl Decoder {
         let resource = &self.source.resource.plural;
         let object = ObjectKey::new(&metadata.namespace, &metadata.name);
 
-        if self
-            .reported
-            .insert(object.clone(), metadata.uid.clone())
-            .as_ref()
-            != Some(&metadata.uid)
-        {
+        let reported_uid = self.reported.insert(object.clone(), metadata.uid.clone());
+
+        if reported_uid.as_ref() != Some(&metadata.uid) {
             tracing::warn!(%resource, %object, %error, "cannot decode an object, keeping its last readable state");
         }
 

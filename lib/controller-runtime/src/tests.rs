@@ -42,41 +42,42 @@ fn thing(word: &str) -> Arc<dyn ReflectedObject> {
     Arc::new(json_tree::from_value::<Thing>(tree(word)).expect("a thing"))
 }
 
-/// `NAME@VERSION` with an optional `=GROUP`. With a final `!`, the object has a field of a wrong type, and with a final
-/// `?` metadata that cannot be decoded.
-fn tree(word: &str) -> json_tree::Value {
-    if let Some(word) = word.strip_suffix('?') {
-        let mut tree = tree(word);
+/// An object such as `x version=5 group=g`. With a final `badField`, it has a field of a wrong type, and with a final
+/// `badMetadata`, metadata that cannot be decoded.
+fn tree(text: &str) -> json_tree::Value {
+    if let Some(text) = text.strip_suffix(" badMetadata") {
+        let mut tree = tree(text);
         tree["metadata"]["deletionTimestamp"] = "12026-01-01T00:00:00Z".into();
         return tree;
     }
 
-    if let Some(word) = word.strip_suffix('!') {
-        let mut tree = tree(word);
+    if let Some(text) = text.strip_suffix(" badField") {
+        let mut tree = tree(text);
         tree["size"] = "large".into();
         return tree;
     }
 
-    let (word, group) = word.split_once('=').unwrap_or((word, "none"));
-    let (name, version) = word.split_once('@').expect("a version");
+    let (text, group) = text.split_once(" group=").unwrap_or((text, "none"));
+    let (name, version) = text.split_once(" version=").expect("a version");
 
     json!({ "metadata": {
         "name": name, "namespace": "a", "uid": format!("u-{name}"), "resourceVersion": version, "labels": { "group": group },
     } })
 }
 
-/// One answer: `list VERSION WORD...`, or `watch` with events (`+WORD`, `-WORD`, `bookmark@VERSION`, `gone`),
-/// or `fail`.
+/// One answer: a `list` with its version and its objects, a `watch` with its events, or `fail`.
 fn answer(script: &str) -> Response<Body> {
-    let mut words = script.split_whitespace();
+    let (head, parts) = script.split_once(": ").unwrap_or((script, ""));
+    let parts = parts.split_terminator(", ");
+    let mut words = head.split_whitespace();
 
     let body = match words.next() {
         Some("list") => {
             let version = words.next().expect("a version");
-            let items: Vec<json_tree::Value> = words.map(tree).collect();
+            let items: Vec<json_tree::Value> = parts.map(tree).collect();
             json!({ "metadata": { "resourceVersion": version }, "items": items }).to_string()
         }
-        Some("watch") => words.map(|word| format!("{}\n", event(word))).collect(),
+        Some("watch") => parts.map(|part| format!("{}\n", event(part))).collect(),
         _ => {
             let body = json!({ "kind": "Status", "status": "Failure", "code": 500, "message": "no", "reason": "InternalError" });
 
@@ -98,16 +99,14 @@ fn event(word: &str) -> json_tree::Value {
         } });
     }
 
-    if let Some(version) = word.strip_prefix("bookmark@") {
+    if let Some(version) = word.strip_prefix("bookmark ") {
         return json!({ "type": "BOOKMARK", "object": {
             "kind": "Thing", "apiVersion": "v1", "metadata": { "resourceVersion": version },
         } });
     }
 
-    match word.split_at(1) {
-        ("-", word) => json!({ "type": "DELETED", "object": tree(word) }),
-        (_, word) => json!({ "type": "MODIFIED", "object": tree(word) }),
-    }
+    let (kind, object) = word.split_once(' ').expect("a type and an object");
+    json!({ "type": kind.to_uppercase(), "object": tree(object) })
 }
 
 /// A client whose requests are answered from the script, in its order. Records `list` or `watch VERSION` for
@@ -152,15 +151,15 @@ async fn follow(script: &[&'static str]) -> (Vec<String>, Vec<String>, Cache<Thi
     let log = Arc::clone(&changes);
 
     cache.on_change(move |change| {
-        let mark = match (change.old, change.new) {
-            (None, _) => '+',
-            (_, None) => '-',
-            _ => '~',
+        let verb = match (change.old, change.new) {
+            (None, _) => "added",
+            (_, None) => "deleted",
+            _ => "changed",
         };
 
         log.lock()
             .expect("no panic")
-            .push(format!("{mark}{}", change.latest().metadata.name));
+            .push(format!("{verb} {}", change.latest().metadata.name));
     });
 
     cache.follow(client, WatchSource::all(&THINGS), cancel).await;
@@ -172,12 +171,12 @@ async fn follow(script: &[&'static str]) -> (Vec<String>, Vec<String>, Cache<Thi
 #[tokio::test(start_paused = true)]
 async fn a_broken_watch_is_resumed_and_an_expired_position_causes_a_new_list() {
     let script = [
-        "list 10 x@5 y@6=g",
-        "watch +z@11 bookmark@15",
+        "list 10: x version=5, y version=6 group=g",
+        "watch: modified z version=11, bookmark 15",
         "fail",
-        "watch -x@16",
-        "watch gone",
-        "list 30 y@20 z@11",
+        "watch: deleted x version=16",
+        "watch: gone",
+        "list 30: y version=20, z version=11",
     ];
 
     let (requests, changes, cache) = follow(&script).await;
@@ -189,7 +188,10 @@ async fn a_broken_watch_is_resumed_and_an_expired_position_causes_a_new_list() {
         ]
     );
 
-    assert_eq!(changes, ["+x", "+y", "+z", "-x", "~y"]);
+    assert_eq!(
+        changes,
+        ["added x", "added y", "added z", "deleted x", "changed y"]
+    );
     assert_eq!(cache.position(), 30);
 
     let names: Vec<String> = cache
@@ -207,7 +209,7 @@ async fn a_broken_watch_is_resumed_and_an_expired_position_causes_a_new_list() {
 #[tokio::test(start_paused = true)]
 async fn a_listener_that_owns_its_cache_does_not_keep_the_objects() {
     let cancel = CancellationToken::new();
-    let (client, _) = scripted(&["list 10 x@5"], cancel.clone());
+    let (client, _) = scripted(&["list 10: x version=5"], cancel.clone());
     let cache = Cache::<Thing>::new();
     let owned = cache.clone();
     cache.on_change(move |_| assert_eq!(owned.count(), 1));
@@ -221,15 +223,15 @@ async fn a_listener_that_owns_its_cache_does_not_keep_the_objects() {
 #[tokio::test(start_paused = true)]
 async fn an_unreadable_object_is_ignored() {
     let script = [
-        "list 10 x@5 y@6!",
-        "watch +x@11! +z@12 -x@13!",
-        "list 13 z@12",
-        "watch +y@14",
+        "list 10: x version=5, y version=6 badField",
+        "watch: modified x version=11 badField, modified z version=12, deleted x version=13 badField",
+        "list 13: z version=12",
+        "watch: modified y version=14",
     ];
 
     let (requests, changes, cache) = follow(&script).await;
     assert_eq!(requests, ["list", "watch 10", "list", "watch 13", "watch 14"]);
-    assert_eq!(changes, ["+x", "+z", "-x", "+y"]);
+    assert_eq!(changes, ["added x", "added z", "deleted x", "added y"]);
     assert_eq!(cache.position(), 14);
 }
 
@@ -237,14 +239,14 @@ async fn an_unreadable_object_is_ignored() {
 #[tokio::test(start_paused = true)]
 async fn an_unreadable_object_is_not_absent() {
     let script = [
-        "list 10 w@4 x@5 y@6?",
-        "watch +z@11! gone",
-        "list 20 x@15? y@6? z@11!",
-        "watch +z@21",
+        "list 10: w version=4, x version=5, y version=6 badMetadata",
+        "watch: modified z version=11 badField, gone",
+        "list 20: x version=15 badMetadata, y version=6 badMetadata, z version=11 badField",
+        "watch: modified z version=21",
     ];
 
     let (_, changes, cache) = follow(&script).await;
-    assert_eq!(changes, ["+w", "+x", "-w", "+z"]);
+    assert_eq!(changes, ["added w", "added x", "deleted w", "added z"]);
 
     assert_eq!(
         cache
@@ -269,7 +271,10 @@ async fn an_unreadable_object_is_not_absent() {
 #[tokio::test(start_paused = true)]
 async fn a_listener_that_panics_is_called_again_and_stops_no_other() {
     let (client, _) = scripted(
-        &["list 10 x@5 y@6", "watch +x@11 +y@12"],
+        &[
+            "list 10: x version=5, y version=6",
+            "watch: modified x version=11, modified y version=12",
+        ],
         CancellationToken::new(),
     );
 
@@ -403,19 +408,19 @@ async fn a_pause_of_zero_lets_the_time_pass() {
 
 #[tokio::test(start_paused = true)]
 async fn failed_requests_are_repeated() {
-    let (requests, changes, _) = follow(&["fail", "fail", "list 3 x@2", "watch"]).await;
+    let (requests, changes, _) = follow(&["fail", "fail", "list 3: x version=2", "watch"]).await;
     assert_eq!(requests, ["list", "list", "list", "watch 3", "watch 3"]);
-    assert_eq!(changes, ["+x"]);
+    assert_eq!(changes, ["added x"]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_watch_reports_whole_lists_and_single_changes() {
     let script = [
-        "list 10 x@5 y@6",
-        "watch +z@11 bookmark@15",
-        "watch -x@16",
-        "watch gone",
-        "list 30 y@20",
+        "list 10: x version=5, y version=6",
+        "watch: modified z version=11, bookmark 15",
+        "watch: deleted x version=16",
+        "watch: gone",
+        "list 30: y version=20",
     ];
 
     let cancel = CancellationToken::new();
@@ -435,12 +440,12 @@ async fn a_watch_reports_whole_lists_and_single_changes() {
 
         events.extend(event.ok().map(|event| match event {
             WatcherEvent::Listed(objects) => objects.into_iter().map(name).collect::<Vec<_>>().join(" "),
-            WatcherEvent::Applied(object) => format!("+{}", name(object)),
-            WatcherEvent::Deleted(object) => format!("-{}", name(object)),
+            WatcherEvent::Applied(object) => format!("applied {}", name(object)),
+            WatcherEvent::Deleted(object) => format!("deleted {}", name(object)),
         }));
     }
 
-    assert_eq!(events, ["x y", "+z", "-x", "y"]);
+    assert_eq!(events, ["x y", "applied z", "deleted x", "y"]);
     assert_eq!(requests.lock().expect("no panic").len(), 6);
 }
 
@@ -462,16 +467,18 @@ fn expectations_hold_until_the_cache_contains_the_writes() {
     let key = ObjectKey::new("a", "owner");
     let at = |second| Timestamp::from_second(second).expect("in range");
 
-    cache
-        .store()
-        .apply(ReflectorEvent::Replace(vec![thing("x@5")], Default::default(), 5));
+    cache.store().apply(ReflectorEvent::Replace(
+        vec![thing("x version=5")],
+        Default::default(),
+        5,
+    ));
 
     assert!(expectations.satisfied(&key, &cache, at(0)));
     expectations.wrote(&key, 7, at(0));
     expectations.deleted(&key, ObjectKey::new("a", "x"), "u-x".to_owned(), at(0));
-    cache.store().apply(ReflectorEvent::Put(thing("y@7")));
+    cache.store().apply(ReflectorEvent::Put(thing("y version=7")));
     assert!(!expectations.satisfied(&key, &cache, at(1)));
-    cache.store().apply(ReflectorEvent::Remove(thing("x@8")));
+    cache.store().apply(ReflectorEvent::Remove(thing("x version=8")));
     assert!(expectations.satisfied(&key, &cache, at(2)));
     expectations.wrote(&key, 99, at(2));
     assert!(!expectations.satisfied(&key, &cache, at(3)));
@@ -491,6 +498,6 @@ fn an_owner_waits_while_one_of_its_objects_is_unreadable() {
     ));
 
     assert_eq!(["web", "web-0", "we", "db"].map(acts), [false, false, true, true]);
-    cache.store().apply(ReflectorEvent::Put(thing("web-0@6")));
+    cache.store().apply(ReflectorEvent::Put(thing("web-0 version=6")));
     assert!(acts("web"));
 }

@@ -3,6 +3,10 @@
 //! The parser has exactly the error messages of upstream's parser, because clients see them. This crate does not read
 //! the clock: the time to start from is an argument.
 //!
+//! Start at [`CronSchedule`]. `parse` splits a schedule, and `field` turns one field into a set of numbers.
+//!
+//! Errors are plain texts: each is upstream's message, which callers show to the user and never inspect.
+//!
 //! Upstream: `github.com/robfig/cron/v3`.
 
 mod field;
@@ -59,7 +63,9 @@ impl CronSchedule {
             Recurrence::Fields(fields) => {
                 let zone = self.zone.as_ref().unwrap_or(zone).clone();
                 let start = second.checked_add(SignedDuration::from_secs(1)).ok()?;
-                fields.next_from(&start.to_zoned(zone)).map(|due| due.timestamp())
+                let due = fields.next_from(&start.to_zoned(zone))?;
+
+                Some(due.timestamp())
             }
         }
     }
@@ -79,9 +85,11 @@ impl CronFields {
 
         while time.year() <= last_year {
             if !has(self.months, time.month()) {
-                time = midnight(time.date().first_of_month().checked_add(1.month()).ok()?, &zone)?;
+                let next_month = time.date().first_of_month().checked_add(1.month()).ok()?;
+                time = midnight(next_month, &zone)?;
             } else if !self.has_day(time.date()) {
-                time = midnight(time.date().tomorrow().ok()?, &zone)?;
+                let next_day = time.date().tomorrow().ok()?;
+                time = midnight(next_day, &zone)?;
             } else if !has(self.hours, time.hour()) {
                 let into_hour = i64::from(time.minute());
                 time = time.checked_add((60 - into_hour).minutes()).ok()?;
@@ -101,11 +109,9 @@ impl CronFields {
         let day = has(self.days, date.day());
         let weekday = has(self.weekdays, date.weekday().to_sunday_zero_offset());
 
-        if (self.days | self.weekdays) & field::STAR != 0 {
-            day && weekday
-        } else {
-            day || weekday
-        }
+        let has_star = (self.days | self.weekdays) & field::STAR != 0;
+
+        if has_star { day && weekday } else { day || weekday }
     }
 }
 

@@ -1,5 +1,9 @@
-//! What all outgoing connections share with those of Go's clients, against which the other servers were tested: the choice
-//! among the addresses of a name, whether a proxy is used, the spelling of HTTP/1.1, and the end of TLS.
+//! Makes outgoing connections behave like those of Go's clients, against which other servers were tested.
+//!
+//! - [`connect`] chooses among the addresses of a name.
+//! - [`proxy`] decides whether a connection uses a proxy.
+//! - [`http1`] writes and accepts HTTP/1.1 headers as Go does.
+//! - [`LenientTlsStream`] accepts the end of a TLS connection without an alert.
 //!
 //! Upstream: `net`, `net/http`, `crypto/tls`.
 
@@ -45,17 +49,19 @@ async fn race<T, F: Future<Output = io::Result<T>>>(
     attempt: impl Fn(SocketAddr) -> F,
 ) -> io::Result<T> {
     // A host often lacks the route for a whole family, so the other one comes second.
-    if let Some(other) = addresses
+    let other_family = addresses
         .iter()
-        .position(|address| address.is_ipv4() != addresses[0].is_ipv4())
-    {
+        .position(|address| address.is_ipv4() != addresses[0].is_ipv4());
+
+    if let Some(other) = other_family {
         addresses[1..=other].rotate_right(1);
     }
 
     addresses.truncate(ADDRESSES_MAX);
+
     let mut waiting = addresses.into_iter();
     let mut running = FuturesUnordered::new();
-    let mut failure = None;
+    let mut first_error = None;
 
     loop {
         if let Some(address) = waiting.next() {
@@ -70,8 +76,11 @@ async fn race<T, F: Future<Output = io::Result<T>>>(
 
         match ended {
             Ok(Some(Ok(connected))) => return Ok(connected),
-            Ok(Some(Err(error))) => failure = failure.or(Some(error)),
-            Ok(None) => return Err(failure.unwrap_or_else(|| io::Error::other("the name has no address"))),
+            Ok(Some(Err(error))) => first_error = first_error.or(Some(error)),
+            Ok(None) => {
+                return Err(first_error.unwrap_or_else(|| io::Error::other("the name has no address")));
+            }
+            // The head start is over, so the next address joins.
             Err(_) => {}
         }
     }
@@ -135,42 +144,48 @@ mod tests {
 
     use super::*;
 
-    /// An address is its family and what it does: `s` is silent, `r` refuses, `a` accepts, and `l` accepts after a second.
-    /// The result has the position of the address, and the milliseconds of the paused clock. Nothing connects.
+    /// An address is its family and what it does. A slow one accepts after a second. The result has the position of the
+    /// address, and the milliseconds of the paused clock. Nothing connects.
     #[tokio::test(start_paused = true)]
     async fn a_silent_address_does_not_hide_the_others() {
         for (addresses, expected) in [
-            ("4a 4a", "0 after 0"),
-            ("4r 4a", "1 after 0"),
-            ("4s 4a", "1 after 300"),
-            ("6s 6s 6s 4a", "3 after 300"),
-            ("6s 4r 6a", "2 after 300"),
-            ("4l 4s 4r", "0 after 1000"),
-            ("4r 6r", "0 refuses after 0"),
+            ("IPv4 accepts, IPv4 accepts", "0 after 0"),
+            ("IPv4 refuses, IPv4 accepts", "1 after 0"),
+            ("IPv4 silent, IPv4 accepts", "1 after 300"),
+            (
+                "IPv6 silent, IPv6 silent, IPv6 silent, IPv4 accepts",
+                "3 after 300",
+            ),
+            ("IPv6 silent, IPv4 refuses, IPv6 accepts", "2 after 300"),
+            ("IPv4 slow, IPv4 silent, IPv4 refuses", "0 after 1000"),
+            ("IPv4 refuses, IPv6 refuses", "0 refuses after 0"),
             ("", "the name has no address after 0"),
         ] {
-            let words: Vec<_> = addresses.split_whitespace().collect();
+            let listed: Vec<_> = addresses
+                .split(", ")
+                .filter_map(|address| address.split_once(' '))
+                .collect();
 
-            let ip = |word: &str| match &word[..1] {
-                "4" => IpAddr::from(Ipv4Addr::LOCALHOST),
+            let ip = |family: &str| match family {
+                "IPv4" => IpAddr::from(Ipv4Addr::LOCALHOST),
                 _ => IpAddr::from(Ipv6Addr::LOCALHOST),
             };
 
-            let all = words
+            let all = listed
                 .iter()
                 .zip(0..)
-                .map(|(word, at)| SocketAddr::new(ip(word), at))
+                .map(|((family, _), at)| SocketAddr::new(ip(family), at))
                 .collect();
 
             let attempt = |address: SocketAddr| {
                 let at = address.port();
-                let word = words[usize::from(address.port())];
+                let (_, behavior) = listed[usize::from(address.port())];
 
                 async move {
-                    match &word[1..] {
-                        "s" => std::future::pending().await,
-                        "r" => return Err(io::Error::other(format!("{at} refuses"))),
-                        "l" => tokio::time::sleep(Duration::from_secs(1)).await,
+                    match behavior {
+                        "silent" => std::future::pending().await,
+                        "refuses" => return Err(io::Error::other(format!("{at} refuses"))),
+                        "slow" => tokio::time::sleep(Duration::from_secs(1)).await,
                         _ => {}
                     }
 

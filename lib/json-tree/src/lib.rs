@@ -3,6 +3,16 @@
 //! A clone of a map counts a reference. A change copies the maps on the path to the changed value, and a comparison skips the maps
 //! that both sides share. A map can also keep its text, and is then parsed only if it is used. The names and the behaviour of the
 //! types are those of `serde_json`'s tree. docs/decisions/0011-json-tree.md has the reasons.
+//!
+//! Start at [`Value`] and [`Map`] in `value`. The other modules convert a tree:
+//!
+//! | From or to | Modules |
+//! | --- | --- |
+//! | JSON text | `read` and `print`; `outline`, `brackets` and `text` scan text without building a tree |
+//! | types that implement serde's traits | `from_typed` and `to_typed` |
+//! | Rust values and literals | `convert` and `literal` |
+//!
+//! `key` has [`JsonKey`], the name of a field.
 
 mod brackets;
 mod convert;

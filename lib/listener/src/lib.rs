@@ -1,9 +1,13 @@
 //! The limits that all listening sockets share.
 //!
-//! [`ConnectionTracker`] limits the number of connections and decides which one makes room for a new one. A [`TrackedStream`] fails as
-//! soon as its [`TrackedConnection`] is closed, whichever task and protocol use it by then. [`serve`] limits the time and size of
-//! what a client sends over HTTP. [`relay()`] and [`linger`] end an upgraded connection after its last byte. The crate
-//! knows neither routes nor permissions.
+//! A connection passes through these modules:
+//!
+//! 1. `connections`: [`ConnectionTracker`] limits the number of connections. `pool` decides which one makes room for a new one.
+//! 2. `socket`: a [`TrackedStream`] fails as soon as its [`TrackedConnection`] is closed, whichever task and protocol use it by then.
+//! 3. `serving`: [`serve`] limits the time and size of what a client sends over HTTP. `heads` measures the heads of requests.
+//! 4. `relay`: [`relay()`] and [`linger`] end an upgraded connection after its last byte.
+//!
+//! `tls` reads the certificates of clients. The crate knows neither routes nor permissions.
 
 mod connections;
 mod heads;

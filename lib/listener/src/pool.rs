@@ -150,30 +150,37 @@ fn rank<T>(own: &BTreeMap<u64, T>) -> OwnerRank {
 mod tests {
     use super::*;
 
-    /// Each word is a connection, the oldest first: the letter of its owner, a digit, and `!` if it is busy.
+    /// The connections are listed from old to new. The first letter of a name is its owner.
     #[track_caller]
     fn check(open: &'static str, new: &str, expected: &PoolAdmission<&str>) {
         let mut pool = ConnectionPool::new(4);
         let owner = |word: &str| ConnectionOwner::User(word[..1].into());
 
         (0..)
-            .zip(open.split(' '))
+            .zip(open.split(", "))
             .for_each(|(number, word)| pool.insert(owner(word), number, word));
 
-        assert_eq!(&pool.make_room(&owner(new), |word| word.ends_with('!')), expected);
+        assert_eq!(
+            &pool.make_room(&owner(new), |word| word.ends_with(" busy")),
+            expected
+        );
     }
 
     #[test]
     fn the_owner_with_the_most_connections_makes_room() {
-        check("a1 b1 b2", "b", &PoolAdmission::Free);
-        check("a1 b1 b2 b3", "c", &PoolAdmission::Evicted("b1"));
-        check("a1 b1 b2 b3", "b", &PoolAdmission::Evicted("b1"));
-        check("b1 a1 d1 c1", "e", &PoolAdmission::Evicted("b1"));
-        check("b1 a1 d1 c1", "d", &PoolAdmission::Evicted("d1"));
-        check("a1 b1! b2 b3", "a", &PoolAdmission::Evicted("b2"));
-        check("a1 b1! b2! b3!", "a", &PoolAdmission::Evicted("b1!"));
-        check("a1 b1! b2! b3!", "b", &PoolAdmission::Refused);
-        check("a1! b1! c1! d1!", "e", &PoolAdmission::Refused);
+        check("a1, b1, b2", "b", &PoolAdmission::Free);
+        check("a1, b1, b2, b3", "c", &PoolAdmission::Evicted("b1"));
+        check("a1, b1, b2, b3", "b", &PoolAdmission::Evicted("b1"));
+        check("b1, a1, d1, c1", "e", &PoolAdmission::Evicted("b1"));
+        check("b1, a1, d1, c1", "d", &PoolAdmission::Evicted("d1"));
+        check("a1, b1 busy, b2, b3", "a", &PoolAdmission::Evicted("b2"));
+        check(
+            "a1, b1 busy, b2 busy, b3 busy",
+            "a",
+            &PoolAdmission::Evicted("b1 busy"),
+        );
+        check("a1, b1 busy, b2 busy, b3 busy", "b", &PoolAdmission::Refused);
+        check("a1 busy, b1 busy, c1 busy, d1 busy", "e", &PoolAdmission::Refused);
     }
 
     #[test]

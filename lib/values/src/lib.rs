@@ -1,6 +1,11 @@
-//! Values that several components read and write as text: resource quantities, times, durations, address ranges, parts of
-//! URLs, the table of mounts, and strings as Go prints them in error messages. Also the limits for the trees and patterns that
-//! they build from the input of users.
+//! Values that several components read and write as text, and limits for what they build from the input of users.
+//!
+//! Each module can be read by itself:
+//!
+//! - Values of the API: [`quantity`], [`time`], [`duration`], [`cidr`] and [`csi`].
+//! - Formats of other programs: [`go`] (strings as Go prints them in error messages), [`percent`] (parts of URLs),
+//!   [`http_date`], [`metrics`] and [`mountinfo`].
+//! - Input of users: [`keys`] and [`patterns`], with the limits in [`budget`], [`compilation`] and [`work`].
 //!
 //! Every function is pure: it takes the time as an argument and does no I/O.
 

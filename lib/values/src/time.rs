@@ -3,6 +3,8 @@
 //! `metav1.Time` is RFC 3339, printed in whole seconds. `metav1.MicroTime` has exactly six digits of microseconds. No
 //! function reads the clock.
 //!
+//! Errors are plain texts: each is Go's message, which callers show to the user and never inspect.
+//!
 //! Upstream: `k8s.io/apimachinery/pkg/apis/meta/v1`.
 
 use jiff::Timestamp;
