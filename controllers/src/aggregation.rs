@@ -101,20 +101,20 @@ struct RoleAggregationController {
     roles: Cache<ClusterRole>,
 }
 
-pub(crate) fn start(starter: &mut ControllerContext<'_>) {
+pub(crate) fn start(context: &mut ControllerContext<'_>) {
     // Each of the few roles may aggregate any other, so one key stands for all of them.
     let queue = WorkQueue::new();
     let roles = Cache::<ClusterRole>::new();
     let changed = queue.clone();
     roles.on_change(move |_| changed.add(ObjectKey::default()));
-    starter.follow(&roles, WatchSource::all(&resources::CLUSTER_ROLES));
+    context.follow(&roles, WatchSource::all(&resources::CLUSTER_ROLES));
 
     let controller = Arc::new(RoleAggregationController {
-        client: starter.client(NAME),
+        client: context.client(NAME),
         roles: roles.clone(),
     });
 
-    starter.work(controller, queue, 1, vec![roles.synced()]);
+    context.work(controller, queue, 1, vec![roles.synced()]);
 }
 
 impl Reconcile for RoleAggregationController {

@@ -22,7 +22,7 @@ struct EphemeralVolumeController {
     claims: Cache<CachedClaim>,
 }
 
-pub(crate) fn start(starter: &mut ControllerContext<'_>, pods: &Cache<Pod>, claims: &Cache<CachedClaim>) {
+pub(crate) fn start(context: &mut ControllerContext<'_>, pods: &Cache<Pod>, claims: &Cache<CachedClaim>) {
     let queue = WorkQueue::new();
     let created = queue.clone();
 
@@ -54,8 +54,8 @@ pub(crate) fn start(starter: &mut ControllerContext<'_>, pods: &Cache<Pod>, clai
         }
     });
 
-    let client = starter.client("ephemeral-volume-controller");
-    let recorder = starter.recorder(&client, "ephemeral_volume");
+    let client = context.client("ephemeral-volume-controller");
+    let recorder = context.recorder(&client, "ephemeral_volume");
 
     let controller = EphemeralVolumeController {
         client,
@@ -64,7 +64,7 @@ pub(crate) fn start(starter: &mut ControllerContext<'_>, pods: &Cache<Pod>, clai
         claims: claims.clone(),
     };
 
-    starter.work(
+    context.work(
         Arc::new(controller),
         queue,
         1,

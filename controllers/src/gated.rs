@@ -17,7 +17,7 @@ impl GatedResources {
     /// Fills a cache from the moment at which its resource is served.
     pub(crate) fn follow<T: ReflectedObject + DeserializeOwned>(
         &self,
-        starter: &mut ControllerContext<'_>,
+        context: &mut ControllerContext<'_>,
         cache: &Cache<T>,
         resource: &ResourceType,
     ) {
@@ -31,10 +31,10 @@ impl GatedResources {
             }
         });
 
-        let cancel = starter.cancel.clone();
-        let follow = cache.follow(starter.reader.clone(), WatchSource::all(resource), cancel.clone());
+        let cancel = context.cancel.clone();
+        let follow = cache.follow(context.reader.clone(), WatchSource::all(resource), cancel.clone());
 
-        starter.spawn(Box::pin(async move {
+        context.spawn(Box::pin(async move {
             if cancel.run_until_cancelled(served.notified()).await.is_some() {
                 follow.await;
             }
@@ -42,7 +42,7 @@ impl GatedResources {
     }
 
     /// Starts to watch, after all calls of [`GatedResources::follow`].
-    pub(crate) fn start(self, starter: &mut ControllerContext<'_>) {
-        starter.follow(&self.0, WatchSource::metadata(&resources::API_SERVICES));
+    pub(crate) fn start(self, context: &mut ControllerContext<'_>) {
+        context.follow(&self.0, WatchSource::metadata(&resources::API_SERVICES));
     }
 }

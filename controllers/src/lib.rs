@@ -1,10 +1,22 @@
-//! Controllers and scheduler: pure plans over views, through the Kubernetes API.
+//! The controllers and the scheduler, which act on a cluster through the Kubernetes API.
 //!
-//! Each controller consists of a pure plan, which turns a view into actions, and a shell, which reads caches,
-//! plans and executes the actions with preconditions. This crate does not depend on the server or the store.
-//! It uses the `kube` clients that the caller provides, and works with any API server. In a server, the
-//! caller runs it only on the leader, and the transport rejects the writes of a former leader. A separate process
-//! holds an [`LeaderElector`] first.
+//! [`run`] starts the controllers, and [`scheduler::run`] starts the scheduler. Most controllers have two bootstrap_controllers. A pure
+//! plan (`plan.rs`) turns a view of the cluster into actions. A reconcile function (`mod.rs`) builds that view from caches
+//! and executes the actions with preconditions. Read `replicaset` first: it is a small example of both.
+//!
+//! | Subject | Modules |
+//! | --- | --- |
+//! | workloads | `deployment`, `replicaset`, `statefulset`, `daemonset`, `job`, `cronjob`, `autoscaler`, `disruption` |
+//! | nodes and devices | [`scheduler`], `node`, `claims`, [`simulator`] |
+//! | network | `endpoints`, `service_cidr` |
+//! | storage | `volumes`, `attachments`, `ephemeral`, `protection` |
+//! | credentials and roles | `serviceaccount`, `tokens`, `bootstrap`, `certificates`, `rootca`, `aggregation` |
+//! | objects of any kind | `namespace`, `garbage`, `quota`, `migration` |
+//! | shared by controllers | `views` (the fields that they read), `ownership`, `podcontrol`, `history` |
+//!
+//! This crate does not depend on the server or the store. It uses the `kube` clients that the caller provides, and works
+//! with any API server. In a server, the caller runs it only on the leader, and the transport rejects the writes of a
+//! former leader. A separate process first wins an election with [`LeaderElector`].
 //!
 //! Upstream: `cmd/kube-controller-manager/app`.
 
@@ -53,6 +65,8 @@ mod views;
 mod volumes;
 mod workloads;
 
+#[cfg(test)]
+mod described;
 #[cfg(test)]
 mod tests;
 
@@ -249,7 +263,8 @@ pub fn run(
     options: ControllerOptions,
     cancel: CancellationToken,
 ) -> BoxFuture<'static, ()> {
-    let ended = wait(start(&client_for, &options, cancel));
+    let tasks = start(&client_for, &options, cancel);
+    let ended = wait(tasks);
 
     Box::pin(async move {
         ended.await;
@@ -274,7 +289,7 @@ fn start(
     options: &ControllerOptions,
     cancel: CancellationToken,
 ) -> JoinSet<()> {
-    let mut starter = ControllerContext {
+    let mut context = ControllerContext {
         reader: Client::new(client_for(READER)),
         client_for: Box::new(|name: &str| {
             Client::new(client_for(&format!("system:serviceaccount:kube-system:{name}")))
@@ -286,101 +301,99 @@ fn start(
         uptime: uptime::ClusterUptime::new(),
     };
 
-    starter.metrics.clear();
+    context.metrics.clear();
+
     let wanted = |controller| options.controllers.contains(&controller);
     let namespaces = Cache::<views::Namespace>::new();
-    let emptied = namespace::start(&mut starter, &namespaces, wanted(ControllerName::Namespace));
-    start_accounts(&mut starter, options, &namespaces, &wanted);
+    let namespace_listener = namespace::start(&mut context, &namespaces, wanted(ControllerName::Namespace));
+    start_accounts(&mut context, options, &namespaces, &wanted);
 
     if wanted(ControllerName::ClusterRoleAggregation) {
-        aggregation::start(&mut starter);
+        aggregation::start(&mut context);
     }
 
-    let parts = bootstrap::BootstrapControllers {
+    let bootstrap_controllers = bootstrap::BootstrapControllers {
         signer: wanted(ControllerName::BootstrapSigner),
         cleaner: wanted(ControllerName::TokenCleaner),
     };
 
-    bootstrap::start(&mut starter, parts);
+    bootstrap::start(&mut context, bootstrap_controllers);
+
     let pods = Cache::<views::Pod>::new();
 
-    let freed = if wanted(ControllerName::ResourceQuota) {
-        quota::start(&mut starter, &pods)
+    let quota_listener = if wanted(ControllerName::ResourceQuota) {
+        quota::start(&mut context, &pods)
     } else {
         quota::QuotaUsageListener::default()
     };
 
     if wanted(ControllerName::GarbageCollector) {
-        garbage::start(&mut starter, emptied, freed);
+        garbage::start(&mut context, namespace_listener, quota_listener);
     }
 
     let nodes = Cache::<views::Node>::new();
     let storage = protection::StorageCaches::default();
 
-    workloads::start(
-        &mut starter,
-        &workloads::WorkloadCaches {
-            pods: &pods,
-            nodes: &nodes,
-            claims: &storage.claims,
-        },
-        &wanted,
-    );
+    let workload_caches = workloads::WorkloadCaches {
+        pods: &pods,
+        nodes: &nodes,
+        claims: &storage.claims,
+    };
+
+    workloads::start(&mut context, &workload_caches, &wanted);
 
     if wanted(ControllerName::Endpoints) {
-        endpoints::start(&mut starter, &pods, &nodes);
+        endpoints::start(&mut context, &pods, &nodes);
     }
 
-    start_nodes(&mut starter, options, (&pods, &nodes), &wanted);
+    start_nodes(&mut context, options, &pods, &nodes, &wanted);
 
     if wanted(ControllerName::ServiceCidr) {
-        service_cidr::start(&mut starter);
+        service_cidr::start(&mut context);
     }
 
-    if let Some(authority) = options
-        .certificates
-        .clone()
-        .filter(|_| wanted(ControllerName::Certificates))
+    if wanted(ControllerName::Certificates)
+        && let Some(authority) = &options.certificates
     {
-        certificates::start(&mut starter, authority);
+        certificates::start(&mut context, Arc::clone(authority));
     }
 
     if wanted(ControllerName::StorageProtection) && options.gates.enables(GatedBehavior::ReportUnusedClaims) {
-        protection::unused::start(&mut starter, &storage.claims, &pods);
+        protection::unused::start(&mut context, &storage.claims, &pods);
     }
 
-    start_storage(&mut starter, &storage, (&pods, &nodes), &wanted);
+    start_storage(&mut context, &storage, &pods, &nodes, &wanted);
 
     if wanted(ControllerName::HorizontalPodAutoscaler) {
-        autoscaler::start(&mut starter);
+        autoscaler::start(&mut context);
     }
 
-    start_gated(&mut starter, options, &pods, &wanted);
-    start_uptime(&mut starter, options);
-    starter.follow(&nodes, WatchSource::all(&resources::NODES));
+    start_gated(&mut context, options, &pods, &wanted);
+    start_uptime(&mut context, options);
 
-    starter.spawn(
-        options
-            .pods
-            .follow(&pods, starter.reader.clone(), starter.cancel.clone()),
-    );
+    // The shared caches are filled last, because each controller must have added its listeners before.
+    context.follow(&nodes, WatchSource::all(&resources::NODES));
+    let follow_pods = options
+        .pods
+        .follow(&pods, context.reader.clone(), context.cancel.clone());
+    context.spawn(follow_pods);
+    context.follow(&namespaces, WatchSource::all(&resources::NAMESPACES));
 
-    starter.follow(&namespaces, WatchSource::all(&resources::NAMESPACES));
-    starter.tasks
+    context.tasks
 }
 
 /// The renewals of the Lease show that the server works.
-fn start_uptime(starter: &mut ControllerContext<'_>, options: &ControllerOptions) {
-    let client = starter.reader.clone();
-    let cancel = starter.cancel.clone();
-    let uptime = starter.uptime.clone();
+fn start_uptime(context: &mut ControllerContext<'_>, options: &ControllerOptions) {
+    let client = context.reader.clone();
+    let cancel = context.cancel.clone();
+    let uptime = context.uptime.clone();
 
     if options.is_elected {
-        starter.spawn(Box::pin(async move {
+        context.spawn(Box::pin(async move {
             cancel.run_until_cancelled(uptime.follow_process()).await;
         }));
     } else {
-        starter.spawn(lease::keep(
+        context.spawn(lease::keep(
             client,
             "kube-controller-manager",
             options.term,
@@ -391,30 +404,28 @@ fn start_uptime(starter: &mut ControllerContext<'_>, options: &ControllerOptions
 }
 
 fn start_accounts(
-    starter: &mut ControllerContext<'_>,
+    context: &mut ControllerContext<'_>,
     options: &ControllerOptions,
     namespaces: &Cache<views::Namespace>,
     wanted: &dyn Fn(ControllerName) -> bool,
 ) {
     if wanted(ControllerName::ServiceAccount) {
-        serviceaccount::start(starter, namespaces);
+        serviceaccount::start(context, namespaces);
     }
 
-    if let Some(signer) = options
-        .tokens
-        .clone()
-        .filter(|_| wanted(ControllerName::ServiceAccountToken))
+    if wanted(ControllerName::ServiceAccountToken)
+        && let Some(generator) = &options.tokens
     {
-        tokens::start(starter, signer, options.root_ca_pem.clone());
+        tokens::start(context, Arc::clone(generator), options.root_ca_pem.clone());
     }
 
     if wanted(ControllerName::RootCa) {
-        rootca::start(starter, namespaces, options.root_ca_pem.clone());
+        rootca::start(context, namespaces, options.root_ca_pem.clone());
     }
 }
 
 fn start_gated(
-    starter: &mut ControllerContext<'_>,
+    context: &mut ControllerContext<'_>,
     options: &ControllerOptions,
     pods: &Cache<views::Pod>,
     wanted: &dyn Fn(ControllerName) -> bool,
@@ -422,68 +433,78 @@ fn start_gated(
     let gated = gated::GatedResources::default();
 
     if wanted(ControllerName::PodGroupProtection) {
-        protection::start_groups(starter, &gated, pods);
+        protection::start_groups(context, &gated, pods);
     }
 
     if wanted(ControllerName::StorageVersionMigrator) {
-        migration::start(starter, &gated);
+        migration::start(context, &gated);
     }
 
     if wanted(ControllerName::ResourceClaim) {
-        claims::start(starter, &gated, pods);
+        claims::start(context, &gated, pods);
     }
 
     if wanted(ControllerName::Certificates) {
-        certificates::pods::start(starter, &gated);
+        certificates::pods::start(context, &gated);
     }
 
     if wanted(ControllerName::RootCa) {
-        certificates::bundle::start(starter, &gated, options.root_ca_pem.clone());
+        certificates::bundle::start(context, &gated, options.root_ca_pem.clone());
     }
 
-    gated.start(starter);
+    gated.start(context);
 }
 
 fn start_nodes(
-    starter: &mut ControllerContext<'_>,
+    context: &mut ControllerContext<'_>,
     options: &ControllerOptions,
-    (pods, nodes): (&Cache<views::Pod>, &Cache<views::Node>),
+    pods: &Cache<views::Pod>,
+    nodes: &Cache<views::Node>,
     wanted: &dyn Fn(ControllerName) -> bool,
 ) {
     let has_lifecycle = wanted(ControllerName::NodeLifecycle);
 
-    let ipam = wanted(ControllerName::NodeIpam)
-        .then(|| node::start_ipam(starter, (pods, nodes), &options.cluster_cidrs, has_lifecycle));
+    let ipam = if wanted(ControllerName::NodeIpam) {
+        Some(node::start_ipam(
+            context,
+            (pods, nodes),
+            &options.cluster_cidrs,
+            has_lifecycle,
+        ))
+    } else {
+        None
+    };
 
     if has_lifecycle {
-        node::start_lifecycle(starter, (pods, nodes), options, ipam);
+        node::start_lifecycle(context, (pods, nodes), options, ipam);
     }
 
     if wanted(ControllerName::PodGc) {
-        node::start_pod_gc(starter, pods, nodes);
+        node::start_pod_gc(context, pods, nodes);
     }
 }
 
 fn start_storage(
-    starter: &mut ControllerContext<'_>,
+    context: &mut ControllerContext<'_>,
     storage: &protection::StorageCaches,
-    (pods, nodes): (&Cache<views::Pod>, &Cache<views::Node>),
+    pods: &Cache<views::Pod>,
+    nodes: &Cache<views::Node>,
     wanted: &dyn Fn(ControllerName) -> bool,
 ) {
     if wanted(ControllerName::StorageProtection) {
-        protection::start(starter, storage, pods);
+        protection::start(context, storage, pods);
     }
 
     if wanted(ControllerName::VolumeBinder) {
-        volumes::start(starter, storage, pods);
+        volumes::start(context, storage, pods);
     }
 
     if wanted(ControllerName::EphemeralVolume) {
-        ephemeral::start(starter, pods, &storage.claims);
+        ephemeral::start(context, pods, &storage.claims);
     }
 
     if wanted(ControllerName::AttachDetach) {
-        attachments::start(starter, storage, pods, nodes);
+        attachments::start(context, storage, pods, nodes);
     }
 
     let needs_volumes = wanted(ControllerName::AttachDetach)
@@ -491,11 +512,11 @@ fn start_storage(
         || wanted(ControllerName::VolumeBinder);
 
     if needs_volumes || wanted(ControllerName::StatefulSet) || wanted(ControllerName::EphemeralVolume) {
-        starter.follow(&storage.claims, WatchSource::all(&resources::CLAIMS));
+        context.follow(&storage.claims, WatchSource::all(&resources::CLAIMS));
     }
 
     if needs_volumes {
-        starter.follow(&storage.volumes, WatchSource::all(&resources::VOLUMES));
+        context.follow(&storage.volumes, WatchSource::all(&resources::VOLUMES));
     }
 }
 

@@ -66,7 +66,7 @@ fn plan(namespace: &Namespace, published: Option<&WithTree<ConfigMap>>, pem: &st
     RootCaAction::Update(tree)
 }
 
-pub(crate) fn start(starter: &mut ControllerContext<'_>, namespaces: &Cache<Namespace>, pem: String) {
+pub(crate) fn start(context: &mut ControllerContext<'_>, namespaces: &Cache<Namespace>, pem: String) {
     let queue = WorkQueue::new();
     let published = Cache::<WithTree<ConfigMap>>::new();
     let added = queue.clone();
@@ -83,19 +83,19 @@ pub(crate) fn start(starter: &mut ControllerContext<'_>, namespaces: &Cache<Name
         touched.add(ObjectKey::new("", change.latest().metadata.namespace.clone()));
     });
 
-    starter.follow(
+    context.follow(
         &published,
         WatchSource::all(&resources::CONFIG_MAPS).fields("metadata.name=kube-root-ca.crt"),
     );
 
     let controller = Arc::new(RootCaPublisher {
-        client: starter.client("root-ca-cert-publisher"),
+        client: context.client("root-ca-cert-publisher"),
         namespaces: namespaces.clone(),
         published: published.clone(),
         pem,
     });
 
-    starter.work(
+    context.work(
         controller,
         queue,
         1,

@@ -20,7 +20,7 @@ struct ServiceAccountController {
     accounts: Cache<MetadataOnly>,
 }
 
-pub(crate) fn start(starter: &mut ControllerContext<'_>, namespaces: &Cache<Namespace>) {
+pub(crate) fn start(context: &mut ControllerContext<'_>, namespaces: &Cache<Namespace>) {
     let queue = WorkQueue::new();
     let accounts = Cache::<MetadataOnly>::new();
     let added = queue.clone();
@@ -39,18 +39,18 @@ pub(crate) fn start(starter: &mut ControllerContext<'_>, namespaces: &Cache<Name
         }
     });
 
-    starter.follow(
+    context.follow(
         &accounts,
         WatchSource::all(&resources::SERVICE_ACCOUNTS).fields("metadata.name=default"),
     );
 
     let controller = Arc::new(ServiceAccountController {
-        client: starter.client("service-account-controller"),
+        client: context.client("service-account-controller"),
         namespaces: namespaces.clone(),
         accounts: accounts.clone(),
     });
 
-    starter.work(controller, queue, 1, vec![namespaces.synced(), accounts.synced()]);
+    context.work(controller, queue, 1, vec![namespaces.synced(), accounts.synced()]);
 }
 
 impl Reconcile for ServiceAccountController {

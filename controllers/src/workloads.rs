@@ -18,33 +18,33 @@ pub(crate) struct WorkloadCaches<'a> {
 }
 
 pub(crate) fn start(
-    starter: &mut ControllerContext<'_>,
+    context: &mut ControllerContext<'_>,
     caches: &WorkloadCaches<'_>,
     wanted: &dyn Fn(ControllerName) -> bool,
 ) {
-    start_sets(starter, caches, wanted);
+    start_sets(context, caches, wanted);
     let pods = caches.pods;
     let sets = Cache::<WithText<ReplicaSet>>::new();
     let deployments = Cache::<WithText<Deployment>>::new();
 
     if wanted(ControllerName::ReplicaSet) {
-        replicaset::start(starter, &replicaset::REPLICA_SETS, &sets, pods);
+        replicaset::start(context, &replicaset::REPLICA_SETS, &sets, pods);
     }
 
     if wanted(ControllerName::Deployment) {
-        deployment::start(starter, &deployments, &sets, pods);
-        starter.follow(&deployments, WatchSource::all(&resources::DEPLOYMENTS));
+        deployment::start(context, &deployments, &sets, pods);
+        context.follow(&deployments, WatchSource::all(&resources::DEPLOYMENTS));
     }
 
     if wanted(ControllerName::ReplicaSet) || wanted(ControllerName::Deployment) {
-        starter.follow(&sets, WatchSource::all(&resources::REPLICA_SETS));
+        context.follow(&sets, WatchSource::all(&resources::REPLICA_SETS));
     }
 
     if wanted(ControllerName::ReplicationController) {
         let controllers = Cache::<WithText<ReplicaSet>>::new();
-        replicaset::start(starter, &replicaset::REPLICATION_CONTROLLERS, &controllers, pods);
+        replicaset::start(context, &replicaset::REPLICATION_CONTROLLERS, &controllers, pods);
 
-        starter.follow(
+        context.follow(
             &controllers,
             WatchSource::all(&resources::REPLICATION_CONTROLLERS),
         );
@@ -53,41 +53,41 @@ pub(crate) fn start(
     let jobs = Cache::<WithText<Job>>::new();
 
     if wanted(ControllerName::Job) {
-        job::start(starter, &jobs, pods);
+        job::start(context, &jobs, pods);
     }
 
     if wanted(ControllerName::CronJob) {
         let cronjobs = Cache::<WithText<CronJob>>::new();
-        cronjob::start(starter, &cronjobs, &jobs);
-        starter.follow(&cronjobs, WatchSource::all(&resources::CRON_JOBS));
+        cronjob::start(context, &cronjobs, &jobs);
+        context.follow(&cronjobs, WatchSource::all(&resources::CRON_JOBS));
     }
 
     if wanted(ControllerName::Job) || wanted(ControllerName::CronJob) {
-        starter.follow(&jobs, WatchSource::all(&resources::JOBS));
+        context.follow(&jobs, WatchSource::all(&resources::JOBS));
     }
 
     if wanted(ControllerName::Disruption) {
-        disruption::start(starter, pods);
+        disruption::start(context, pods);
     }
 }
 
 /// Starts the controllers that keep the history of their workloads in ControllerRevisions.
 fn start_sets(
-    starter: &mut ControllerContext<'_>,
+    context: &mut ControllerContext<'_>,
     caches: &WorkloadCaches<'_>,
     wanted: &dyn Fn(ControllerName) -> bool,
 ) {
     let revisions = Cache::<ControllerRevision>::new();
 
     if wanted(ControllerName::StatefulSet) {
-        statefulset::start(starter, caches.pods, caches.claims, &revisions);
+        statefulset::start(context, caches.pods, caches.claims, &revisions);
     }
 
     if wanted(ControllerName::DaemonSet) {
-        daemonset::start(starter, caches.pods, caches.nodes, &revisions);
+        daemonset::start(context, caches.pods, caches.nodes, &revisions);
     }
 
     if wanted(ControllerName::StatefulSet) || wanted(ControllerName::DaemonSet) {
-        starter.follow(&revisions, WatchSource::all(&resources::CONTROLLER_REVISIONS));
+        context.follow(&revisions, WatchSource::all(&resources::CONTROLLER_REVISIONS));
     }
 }

@@ -105,13 +105,13 @@ struct DiskOnNode<'a> {
 }
 
 pub(crate) fn start(
-    starter: &mut ControllerContext<'_>,
+    context: &mut ControllerContext<'_>,
     storage: &StorageCaches,
     pods: &Cache<Pod>,
     nodes: &Cache<Node>,
 ) {
     let queue = WorkQueue::new();
-    let client = starter.client("attachdetach-controller");
+    let client = context.client("attachdetach-controller");
 
     let caches = AttachDetachCaches {
         storage: storage.clone(),
@@ -135,8 +135,8 @@ pub(crate) fn start(
     });
 
     caches.listen(&queue);
-    starter.follow(&caches.drivers, WatchSource::all(&CSI_DRIVERS));
-    starter.follow(&caches.attachments, WatchSource::all(&ATTACHMENTS));
+    context.follow(&caches.drivers, WatchSource::all(&CSI_DRIVERS));
+    context.follow(&caches.attachments, WatchSource::all(&ATTACHMENTS));
 
     let mut ready = vec![
         pods.synced(),
@@ -148,16 +148,16 @@ pub(crate) fn start(
     ready.extend([caches.drivers.synced(), caches.attachments.synced()]);
 
     let attacher = AttachDetachController {
-        recorder: starter.recorder(&client, "attachdetach-controller"),
+        recorder: context.recorder(&client, "attachdetach-controller"),
         client,
         caches,
         created: Expectations::default(),
         unneeded,
-        uptime: starter.uptime.clone(),
-        may_force: !starter.settings.disable_force_detach,
+        uptime: context.uptime.clone(),
+        may_force: !context.settings.disable_force_detach,
     };
 
-    starter.work(Arc::new(attacher), queue, WORKERS, ready);
+    context.work(Arc::new(attacher), queue, WORKERS, ready);
 }
 
 impl Reconcile for AttachDetachController {

@@ -1,7 +1,7 @@
 //! Changes the number of replicas of a workload with the usage of its pods.
 //!
 //! `proposal` computes a number for each metric and `limits` restricts its changes; both are pure. `metrics` reads the
-//! metrics. This shell reads the target and writes the result.
+//! metrics. This module reads the target and writes the result.
 //!
 //! Upstream: `pkg/controller/podautoscaler`.
 
@@ -54,7 +54,7 @@ struct AutoscalerController {
     selectors: Mutex<BTreeMap<ObjectKey, ParsedLabelSelector>>,
 }
 
-pub(crate) fn start(starter: &mut ControllerContext<'_>) {
+pub(crate) fn start(context: &mut ControllerContext<'_>) {
     let scalers = Cache::<CachedAutoscaler>::new();
     let queue = WorkQueue::with_retry_max(PERIOD);
     let changed = queue.clone();
@@ -68,9 +68,9 @@ pub(crate) fn start(starter: &mut ControllerContext<'_>) {
         }
     });
 
-    starter.follow(&scalers, WatchSource::all(&resources::AUTOSCALERS));
-    let client = starter.client("horizontal-pod-autoscaler");
-    let recorder = starter.recorder(&client, "horizontal-pod-autoscaler");
+    context.follow(&scalers, WatchSource::all(&resources::AUTOSCALERS));
+    let client = context.client("horizontal-pod-autoscaler");
+    let recorder = context.recorder(&client, "horizontal-pod-autoscaler");
     let ready = vec![scalers.synced()];
 
     let controller = AutoscalerController {
@@ -81,7 +81,7 @@ pub(crate) fn start(starter: &mut ControllerContext<'_>) {
         selectors: Mutex::default(),
     };
 
-    starter.work(Arc::new(controller), queue, WORKERS, ready);
+    context.work(Arc::new(controller), queue, WORKERS, ready);
 }
 
 impl Reconcile for AutoscalerController {

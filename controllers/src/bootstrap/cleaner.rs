@@ -14,7 +14,7 @@ struct BootstrapTokenCleaner {
     secrets: Cache<BootstrapTokenSecret>,
 }
 
-pub(super) fn start(starter: &mut ControllerContext<'_>, secrets: &Cache<BootstrapTokenSecret>) {
+pub(super) fn start(context: &mut ControllerContext<'_>, secrets: &Cache<BootstrapTokenSecret>) {
     let queue = WorkQueue::new();
     let changed = queue.clone();
 
@@ -25,11 +25,11 @@ pub(super) fn start(starter: &mut ControllerContext<'_>, secrets: &Cache<Bootstr
     });
 
     let controller = Arc::new(BootstrapTokenCleaner {
-        client: starter.client("token-cleaner"),
+        client: context.client("token-cleaner"),
         secrets: secrets.clone(),
     });
 
-    starter.work(controller, queue, 1, vec![secrets.synced()]);
+    context.work(controller, queue, 1, vec![secrets.synced()]);
 }
 
 impl Reconcile for BootstrapTokenCleaner {

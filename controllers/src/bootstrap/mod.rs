@@ -21,7 +21,7 @@ pub(crate) struct BootstrapControllers {
     pub(crate) cleaner: bool,
 }
 
-pub(crate) fn start(starter: &mut ControllerContext<'_>, parts: BootstrapControllers) {
+pub(crate) fn start(context: &mut ControllerContext<'_>, parts: BootstrapControllers) {
     if !parts.signer && !parts.cleaner {
         return;
     }
@@ -30,18 +30,18 @@ pub(crate) fn start(starter: &mut ControllerContext<'_>, parts: BootstrapControl
 
     if parts.signer {
         let maps = Cache::<WithTree<crate::views::ConfigMap>>::new();
-        signer::start(starter, &secrets, &maps);
+        signer::start(context, &secrets, &maps);
 
-        starter.follow(
+        context.follow(
             &maps,
             WatchSource::all(&resources::CONFIG_MAPS).fields("metadata.name=cluster-info"),
         );
     }
 
     if parts.cleaner {
-        cleaner::start(starter, &secrets);
+        cleaner::start(context, &secrets);
     }
 
     let selector = format!("type={}", secret::TYPE);
-    starter.follow(&secrets, WatchSource::all(&resources::SECRETS).fields(&selector));
+    context.follow(&secrets, WatchSource::all(&resources::SECRETS).fields(&selector));
 }

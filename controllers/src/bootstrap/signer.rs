@@ -27,7 +27,7 @@ struct BootstrapSigner {
 }
 
 pub(super) fn start(
-    starter: &mut ControllerContext<'_>,
+    context: &mut ControllerContext<'_>,
     secrets: &Cache<BootstrapTokenSecret>,
     maps: &Cache<WithTree<ConfigMap>>,
 ) {
@@ -45,12 +45,12 @@ pub(super) fn start(
     secrets.on_change(move |_| by_secret.add(map_key()));
 
     let controller = Arc::new(BootstrapSigner {
-        client: starter.client("bootstrap-signer"),
+        client: context.client("bootstrap-signer"),
         secrets: secrets.clone(),
         maps: maps.clone(),
     });
 
-    starter.work(controller, queue, 1, vec![secrets.synced(), maps.synced()]);
+    context.work(controller, queue, 1, vec![secrets.synced(), maps.synced()]);
 }
 
 impl Reconcile for BootstrapSigner {

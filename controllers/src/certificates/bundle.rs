@@ -31,7 +31,7 @@ struct TrustBundlePublisher {
     pem: String,
 }
 
-pub(crate) fn start(starter: &mut ControllerContext<'_>, gated: &GatedResources, pem: String) {
+pub(crate) fn start(context: &mut ControllerContext<'_>, gated: &GatedResources, pem: String) {
     let hash = Sha256::digest(&pem)
         .iter()
         .take(12)
@@ -45,19 +45,19 @@ pub(crate) fn start(starter: &mut ControllerContext<'_>, gated: &GatedResources,
     let key = ObjectKey::new("", format!("{}:{hash}", SIGNER.replace('/', ":")));
     let check = move || changed.add(key.clone());
     let first = check.clone();
-    let listed = starter.cancel.clone().run_until_cancelled_owned(bundles.synced());
+    let listed = context.cancel.clone().run_until_cancelled_owned(bundles.synced());
     bundles.on_change(move |_| check());
 
     // Without the gate, a key in the queue would look like work that is stuck.
-    starter.spawn(Box::pin(async move {
+    context.spawn(Box::pin(async move {
         listed.await;
         first();
     }));
 
-    gated.follow(starter, &bundles, &TRUST_BUNDLES);
-    let client = starter.client("kube-apiserver-serving-clustertrustbundle-publisher");
+    gated.follow(context, &bundles, &TRUST_BUNDLES);
+    let client = context.client("kube-apiserver-serving-clustertrustbundle-publisher");
 
-    starter.work(
+    context.work(
         Arc::new(TrustBundlePublisher { client, bundles, pem }),
         queue,
         1,

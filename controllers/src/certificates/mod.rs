@@ -48,20 +48,20 @@ struct CsrController {
     authority: Arc<dyn CsrAuthority>,
 }
 
-pub(crate) fn start(starter: &mut ControllerContext<'_>, authority: Arc<dyn CsrAuthority>) {
+pub(crate) fn start(context: &mut ControllerContext<'_>, authority: Arc<dyn CsrAuthority>) {
     let queue = WorkQueue::new();
     let requests = Cache::<WithTree<CertificateSigningRequest>>::new();
     let changed = queue.clone();
     requests.on_change(move |change| changed.add(change.latest().metadata().key()));
-    starter.follow(&requests, WatchSource::all(&resources::SIGNING_REQUESTS));
+    context.follow(&requests, WatchSource::all(&resources::SIGNING_REQUESTS));
 
     let controller = Arc::new(CsrController {
-        client: starter.client("certificate-controller"),
+        client: context.client("certificate-controller"),
         requests: requests.clone(),
         authority,
     });
 
-    starter.work(controller, queue, WORKERS, vec![requests.synced()]);
+    context.work(controller, queue, WORKERS, vec![requests.synced()]);
 }
 
 impl Reconcile for CsrController {

@@ -20,15 +20,15 @@ struct PodCertificateCleaner {
     requests: Cache<MetadataOnly>,
 }
 
-pub(crate) fn start(starter: &mut ControllerContext<'_>, gated: &GatedResources) {
+pub(crate) fn start(context: &mut ControllerContext<'_>, gated: &GatedResources) {
     let queue = WorkQueue::new();
     let requests = Cache::<MetadataOnly>::new();
     let changed = queue.clone();
     requests.on_change(move |change| changed.add(change.latest().metadata.key()));
-    gated.follow(starter, &requests, &POD_CERTIFICATE_REQUESTS);
-    let client = starter.client("podcertificaterequestcleaner");
+    gated.follow(context, &requests, &POD_CERTIFICATE_REQUESTS);
+    let client = context.client("podcertificaterequestcleaner");
 
-    starter.work(
+    context.work(
         Arc::new(PodCertificateCleaner { client, requests }),
         queue,
         1,

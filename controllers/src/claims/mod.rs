@@ -16,10 +16,10 @@ use crate::gated::GatedResources;
 use crate::views::Pod;
 use crate::{ControllerContext, resources};
 
-pub(crate) fn start(starter: &mut ControllerContext<'_>, gated: &GatedResources, pods: &Cache<Pod>) {
+pub(crate) fn start(context: &mut ControllerContext<'_>, gated: &GatedResources, pods: &Cache<Pod>) {
     let claims = Cache::<IndexedResourceClaim>::new();
-    templates::start(starter, pods, &claims);
-    release::start(starter, pods, &claims);
-    taints::start(starter, gated, pods, &claims);
-    starter.follow(&claims, WatchSource::all(&resources::RESOURCE_CLAIMS));
+    templates::start(context, pods, &claims);
+    release::start(context, pods, &claims);
+    taints::start(context, gated, pods, &claims);
+    context.follow(&claims, WatchSource::all(&resources::RESOURCE_CLAIMS));
 }

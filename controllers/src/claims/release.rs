@@ -20,7 +20,7 @@ struct ClaimReleaseController {
 }
 
 pub(super) fn start(
-    starter: &mut ControllerContext<'_>,
+    context: &mut ControllerContext<'_>,
     pods: &Cache<Pod>,
     claims: &Cache<IndexedResourceClaim>,
 ) {
@@ -45,12 +45,12 @@ pub(super) fn start(
     claims.on_change(move |change| changed.add(change.latest().metadata.key()));
 
     let controller = ClaimReleaseController {
-        client: starter.client("resource-claim-controller"),
+        client: context.client("resource-claim-controller"),
         pods: pods.clone(),
         claims: claims.clone(),
     };
 
-    starter.work(
+    context.work(
         Arc::new(controller),
         queue,
         WORKERS,

@@ -54,7 +54,7 @@ struct DeviceTaintController {
 }
 
 pub(super) fn start(
-    starter: &mut ControllerContext<'_>,
+    context: &mut ControllerContext<'_>,
     gated: &GatedResources,
     pods: &Cache<Pod>,
     claims: &Cache<IndexedResourceClaim>,
@@ -93,9 +93,9 @@ pub(super) fn start(
 
     let changed = queue.clone();
     claims.on_change(move |change| changed.add(change.latest().metadata.key()));
-    starter.follow(&slices, WatchSource::all(&RESOURCE_SLICES));
-    let client = starter.client("device-taint-eviction-controller");
-    let recorder = starter.recorder(&client, "device-taint-eviction-controller");
+    context.follow(&slices, WatchSource::all(&RESOURCE_SLICES));
+    let client = context.client("device-taint-eviction-controller");
+    let recorder = context.recorder(&client, "device-taint-eviction-controller");
     let rules = Cache::<DeviceTaintRule>::new();
     let progress = WorkQueue::new();
     let changed = queue.clone();
@@ -114,10 +114,10 @@ pub(super) fn start(
         }
     });
 
-    gated.follow(starter, &rules, &TAINT_RULES);
+    gated.follow(context, &rules, &TAINT_RULES);
     let pods = pods.clone();
     let claims = claims.clone();
-    let uptime = starter.uptime.clone();
+    let uptime = context.uptime.clone();
     let evicted = Mutex::default();
 
     let taints = Arc::new(DeviceTaintController {
@@ -140,9 +140,9 @@ pub(super) fn start(
         ]
     };
 
-    starter.work(taints.clone(), queue, 1, ready());
+    context.work(taints.clone(), queue, 1, ready());
 
-    starter.work(
+    context.work(
         Arc::new(progress::TaintProgressController(taints.clone())),
         taints.progress.clone(),
         1,

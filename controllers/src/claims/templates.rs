@@ -27,7 +27,7 @@ struct ClaimTemplateController {
 }
 
 pub(super) fn start(
-    starter: &mut ControllerContext<'_>,
+    context: &mut ControllerContext<'_>,
     pods: &Cache<Pod>,
     claims: &Cache<IndexedResourceClaim>,
 ) {
@@ -53,9 +53,9 @@ pub(super) fn start(
     let on_claim = on_template.clone();
     templates.on_change(move |change| on_template(change.latest().metadata.key()));
     claims.on_change(move |change| on_claim(change.latest().metadata.key()));
-    starter.follow(&templates, WatchSource::all(&CLAIM_TEMPLATES));
-    let client = starter.client("resource-claim-controller");
-    let recorder = starter.recorder(&client, "resource_claim");
+    context.follow(&templates, WatchSource::all(&CLAIM_TEMPLATES));
+    let client = context.client("resource-claim-controller");
+    let recorder = context.recorder(&client, "resource_claim");
     let ready = vec![pods.synced(), claims.synced(), templates.synced()];
 
     let controller = ClaimTemplateController {
@@ -67,7 +67,7 @@ pub(super) fn start(
         created: Expectations::default(),
     };
 
-    starter.work(Arc::new(controller), queue, WORKERS, ready);
+    context.work(Arc::new(controller), queue, WORKERS, ready);
 }
 
 impl Reconcile for ClaimTemplateController {

@@ -38,7 +38,7 @@ struct CronJobController {
 }
 
 pub(crate) fn start(
-    starter: &mut ControllerContext<'_>,
+    context: &mut ControllerContext<'_>,
     cronjobs: &Cache<WithText<CronJob>>,
     jobs: &Cache<WithText<Job>>,
 ) {
@@ -59,10 +59,10 @@ pub(crate) fn start(
         }
     });
 
-    let client = starter.client("cronjob-controller");
+    let client = context.client("cronjob-controller");
 
     let controller = Arc::new(CronJobController {
-        recorder: starter.recorder(&client, "cronjob-controller"),
+        recorder: context.recorder(&client, "cronjob-controller"),
         client,
         cronjobs: cronjobs.clone(),
         jobs: jobs.clone(),
@@ -71,7 +71,7 @@ pub(crate) fn start(
         queue: queue.clone(),
     });
 
-    starter.work(controller, queue, WORKERS, vec![cronjobs.synced(), jobs.synced()]);
+    context.work(controller, queue, WORKERS, vec![cronjobs.synced(), jobs.synced()]);
 }
 
 impl Reconcile for CronJobController {

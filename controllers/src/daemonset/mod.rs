@@ -57,7 +57,7 @@ struct DaemonSetController {
 }
 
 pub(crate) fn start(
-    starter: &mut ControllerContext<'_>,
+    context: &mut ControllerContext<'_>,
     pods: &Cache<Pod>,
     nodes: &Cache<Node>,
     revisions: &Cache<ControllerRevision>,
@@ -88,8 +88,8 @@ pub(crate) fn start(
     });
 
     history::queue_on_loss(revisions, "DaemonSet", queue.clone());
-    let client = starter.client(IDENTITY);
-    let recorder = starter.recorder(&client, COMPONENT);
+    let client = context.client(IDENTITY);
+    let recorder = context.recorder(&client, COMPONENT);
 
     let controller = Arc::new(DaemonSetController {
         history: ControllerHistory {
@@ -109,8 +109,8 @@ pub(crate) fn start(
     });
 
     let ready = vec![sets.synced(), pods.synced(), nodes.synced(), revisions.synced()];
-    starter.work(controller, queue, WORKERS, ready);
-    starter.follow(&sets, WatchSource::all(&resources::DAEMON_SETS));
+    context.work(controller, queue, WORKERS, ready);
+    context.follow(&sets, WatchSource::all(&resources::DAEMON_SETS));
 }
 
 /// Whether a change of a node can concern DaemonSets. Most changes are reports of its status.

@@ -1,5 +1,8 @@
 //! Rolls out the template of Deployments and scales their ReplicaSets.
 //!
+//! This controller never touches a pod. A reconcile claims the ReplicaSets that the Deployment selects, executes the writes
+//! that `plan` returns, and writes the status. The controller of the sets does the rest, and its status queues the next step.
+//!
 //! Upstream: `pkg/controller/deployment`.
 
 mod math;
@@ -16,7 +19,7 @@ use std::time::Duration;
 
 use controller_runtime::{
     Action, Cache, CacheChange, Client, DeleteOptions, EventRecorder, EventType, Expectations, LabelSelector,
-    ObjectKey, ObjectReference, ObjectView as _, Reconcile, WorkQueue, failure,
+    ObjectKey, ObjectReference, ObjectView as _, Reconcile, WorkQueue, clock, failure,
 };
 use json_tree::{Value, json};
 
@@ -31,6 +34,10 @@ use crate::{ControllerContext, resources};
 const WORKERS: usize = 5;
 /// Pause until the next attempt if a cache lacks a write of this controller.
 const LAG_PAUSE: Duration = Duration::from_secs(1);
+/// In the path of a write: the object itself.
+const NO_SUBRESOURCE: &str = "";
+/// In the path of a creation: the name is in the object.
+const NO_NAME: &str = "";
 
 struct DeploymentController {
     client: Client,
@@ -42,38 +49,47 @@ struct DeploymentController {
     deployment_written: Expectations,
 }
 
+/// Whether the rest of a plan still applies after one of its actions.
+enum PlanValidity {
+    Valid,
+    /// The key must be planned again.
+    Outdated,
+}
+
 pub(crate) fn start(
-    starter: &mut ControllerContext<'_>,
+    context: &mut ControllerContext<'_>,
     deployments: &Cache<WithText<Deployment>>,
     sets: &Cache<WithText<ReplicaSet>>,
     pods: &Cache<Pod>,
 ) {
     let queue = WorkQueue::new();
-    let changed = queue.clone();
-    deployments.on_change(move |change| changed.add(change.latest().metadata().key()));
-    let touched = queue.clone();
+
+    let deployment_queue = queue.clone();
+    deployments.on_change(move |change| deployment_queue.add(change.latest().metadata().key()));
+
+    let set_queue = queue.clone();
     let owners = deployments.clone();
 
     sets.on_change(move |change| {
         for key in owners_of(change, &owners) {
-            touched.add(key);
+            set_queue.add(key);
         }
     });
 
-    let lost = queue.clone();
+    let pod_queue = queue.clone();
     let owners = deployments.clone();
-    let between = sets.clone();
+    let owned_sets = sets.clone();
 
     pods.on_change(move |change| {
-        if let Some(key) = waiting_for_pod(change, &owners, &between) {
-            lost.add(key);
+        if let Some(key) = waiting_for_pod(change, &owners, &owned_sets) {
+            pod_queue.add(key);
         }
     });
 
-    let client = starter.client("deployment-controller");
+    let client = context.client("deployment-controller");
 
     let controller = Arc::new(DeploymentController {
-        recorder: starter.recorder(&client, "deployment-controller"),
+        recorder: context.recorder(&client, "deployment-controller"),
         client,
         deployments: deployments.clone(),
         sets: sets.clone(),
@@ -82,7 +98,7 @@ pub(crate) fn start(
         deployment_written: Expectations::default(),
     });
 
-    starter.work(
+    context.work(
         controller,
         queue,
         WORKERS,
@@ -99,27 +115,32 @@ fn owners_of(
     for set in [change.old, change.new].into_iter().flatten() {
         let metadata = set.metadata();
 
-        if let Some(owner) = metadata.controller().filter(|owner| owner.kind == "Deployment") {
+        if let Some(owner) = metadata.controller()
+            && owner.kind == "Deployment"
+        {
             let key = ObjectKey::new(metadata.namespace.clone(), owner.name.clone());
 
-            let same = deployments
+            let is_owner = deployments
                 .get(&key)
-                .is_some_and(|owned| owned.metadata().uid == owner.uid);
+                .is_some_and(|deployment| deployment.metadata().uid == owner.uid);
 
-            if same && !keys.contains(&key) {
+            if is_owner && !keys.contains(&key) {
                 keys.push(key);
             }
         }
     }
 
-    if let Some(orphan) = change.new.filter(|set| set.metadata().controller().is_none()) {
-        let near = deployments.selecting(&orphan.metadata().namespace, &orphan.metadata().labels);
+    // Each Deployment that selects a set without a controller may adopt it.
+    if let Some(set) = change.new
+        && set.metadata().controller().is_none()
+    {
+        let orphan = set.metadata();
 
-        let selecting = near.iter().filter(|near| {
-            selector(near).is_some_and(|selector| selector.matches(&orphan.metadata().labels))
-        });
-
-        keys.extend(selecting.map(|near| near.metadata().key()));
+        for deployment in deployments.selecting(&orphan.namespace, &orphan.labels) {
+            if selector(&deployment).is_some_and(|selector| selector.matches(&orphan.labels)) {
+                keys.push(deployment.metadata().key());
+            }
+        }
     }
 
     keys
@@ -132,17 +153,27 @@ fn waiting_for_pod(
     deployments: &Cache<WithText<Deployment>>,
     sets: &Cache<WithText<ReplicaSet>>,
 ) -> Option<ObjectKey> {
-    let gone = change.new.is_none_or(|pod| pod.terminal());
-    let pod = change.old.filter(|_| gone)?;
-    let set = pod.metadata.controller()?;
-    let set = sets.get(&ObjectKey::new(pod.metadata.namespace.clone(), set.name.clone()))?;
-    let owner = set.metadata().controller()?;
-    let key = ObjectKey::new(pod.metadata.namespace.clone(), owner.name.clone());
+    let has_ended = change.new.is_none_or(|pod| pod.terminal());
 
-    deployments
-        .get(&key)
-        .filter(|owner| owner.spec.strategy.r#type == "Recreate")
-        .map(|_| key)
+    if !has_ended {
+        return None;
+    }
+
+    let pod = change.old?;
+    let namespace = &pod.metadata.namespace;
+
+    let pod_owner = pod.metadata.controller()?;
+    let set = sets.get(&ObjectKey::new(namespace.clone(), pod_owner.name.clone()))?;
+
+    let set_owner = set.metadata().controller()?;
+    let key = ObjectKey::new(namespace.clone(), set_owner.name.clone());
+    let deployment = deployments.get(&key)?;
+
+    if deployment.spec.strategy.r#type != "Recreate" {
+        return None;
+    }
+
+    Some(key)
 }
 
 /// The selector of a deployment. An empty selector is ignored, because it would select all pods.
@@ -160,7 +191,7 @@ impl Reconcile for DeploymentController {
     }
 
     async fn reconcile(&self, key: &ObjectKey) -> Result<Action, kube::Error> {
-        let now = controller_runtime::clock::now();
+        let now = clock::now();
 
         let Some(deployment) = self.deployments.get(key) else {
             self.sets_written.forget(key);
@@ -168,10 +199,11 @@ impl Reconcile for DeploymentController {
             return Ok(Action::AwaitChange);
         };
 
-        let fresh = self.sets_written.satisfied(key, &self.sets, now)
+        // A plan over outdated caches would repeat the writes of the last one.
+        let is_fresh = self.sets_written.satisfied(key, &self.sets, now)
             && self.deployment_written.satisfied(key, &self.deployments, now);
 
-        if !fresh {
+        if !is_fresh {
             return Ok(Action::RequeueAfter(LAG_PAUSE));
         }
 
@@ -183,27 +215,27 @@ impl Reconcile for DeploymentController {
             return Ok(Action::AwaitChange);
         };
 
-        if let Some(rollback::Rollback {
-            tree,
-            event: (severity, reason, text),
-        }) = rollback::plan(&deployment, &sets)
-        {
-            let path = (key.namespace.as_str(), key.name.as_str(), "");
-            let written = self.client.update(&resources::DEPLOYMENTS, path, &tree).await?;
+        if let Some(rollback) = rollback::plan(&deployment, &sets) {
+            let (event_type, reason, message) = rollback.event;
 
+            let path = (key.namespace.as_str(), key.name.as_str(), NO_SUBRESOURCE);
+            let written = self
+                .client
+                .update(&resources::DEPLOYMENTS, path, &rollback.tree)
+                .await?;
             self.deployment_written
-                .wrote(key, written.metadata.position(), controller_runtime::clock::now());
+                .wrote(key, written.metadata.position(), clock::now());
 
-            self.event(&deployment, severity, reason, text);
+            self.event(&deployment, event_type, reason, message);
             return Ok(Action::AwaitChange);
         }
 
         // Only the strategy Recreate waits for the end of pods.
-        let pods = self.running_pods(if deployment.spec.strategy.r#type == "Recreate" {
-            &sets
+        let pods = if deployment.spec.strategy.r#type == "Recreate" {
+            self.running_pods(&sets)
         } else {
-            &[]
-        });
+            BTreeMap::new()
+        };
 
         let view = DeploymentView {
             deployment: &deployment,
@@ -213,28 +245,32 @@ impl Reconcile for DeploymentController {
         };
 
         let plan = plan::plan(&view);
-        let mut undeleted = None;
+        let mut deletion_error = None;
 
         for action in &plan.actions {
             match self.execute(key, &deployment, action).await {
-                Ok(true) => {}
-                Ok(false) => return Ok(Action::AwaitChange),
+                Ok(PlanValidity::Valid) => {}
+                Ok(PlanValidity::Outdated) => return Ok(Action::AwaitChange),
                 // Nothing depends on the deletion of an empty set. Each other write relies on those before it.
-                Err(error) if matches!(action, DeploymentAction::Delete { .. }) => undeleted = Some(error),
+                Err(error) if matches!(action, DeploymentAction::Delete { .. }) => {
+                    deletion_error = Some(error)
+                }
                 Err(error) => return Err(error),
             }
         }
 
         self.write_status(key, &deployment, &plan).await?;
 
-        if let Some(error) = undeleted {
+        if let Some(error) = deletion_error {
             return Err(error);
         }
 
-        Ok(match plan.wake_at {
-            Some(at) => Action::RequeueAfter(Duration::try_from(at.duration_since(now)).unwrap_or(LAG_PAUSE)),
-            None => Action::AwaitChange,
-        })
+        let Some(wake_at) = plan.wake_at else {
+            return Ok(Action::AwaitChange);
+        };
+
+        let pause = Duration::try_from(wake_at.duration_since(now)).unwrap_or(LAG_PAUSE);
+        Ok(Action::RequeueAfter(pause))
     }
 }
 
@@ -273,11 +309,12 @@ impl DeploymentController {
 
         let mut candidates = self.sets.group(&controlled_by(&metadata.uid));
         candidates.extend(orphans(&self.sets, &metadata.namespace, selector));
+
         let mut owned = Vec::new();
         let mut may_adopt = false;
 
         for set in candidates {
-            let ours = match claim(metadata, selector, set.metadata()) {
+            let is_owned = match claim(metadata, selector, set.metadata()) {
                 OwnershipDecision::Foreign => false,
                 OwnershipDecision::Owned => true,
                 OwnershipDecision::Release => {
@@ -295,7 +332,7 @@ impl DeploymentController {
                 }
             };
 
-            if ours {
+            if is_owned {
                 owned.push(set);
             }
         }
@@ -317,52 +354,54 @@ impl DeploymentController {
             .collect()
     }
 
-    /// Executes one action. Returns false if the rest of the plan is outdated, so that the key must be
-    /// planned again.
     async fn execute(
         &self,
         key: &ObjectKey,
         deployment: &WithText<Deployment>,
         action: &DeploymentAction,
-    ) -> Result<bool, kube::Error> {
+    ) -> Result<PlanValidity, kube::Error> {
         let sets = &resources::REPLICA_SETS;
 
-        let (answer, event) = match action {
+        let (written, event) = match action {
             DeploymentAction::Create { name, tree, event } => {
-                match self.client.create(sets, (&key.namespace, "", ""), tree).await {
+                let path = (key.namespace.as_str(), NO_NAME, NO_SUBRESOURCE);
+
+                match self.client.create(sets, path, tree).await {
+                    Ok(written) => (written, event),
                     Err(error) => return self.not_created(key, deployment, name, error).await,
-                    answer => (answer, event),
                 }
             }
-            DeploymentAction::Update { name, tree, event } => (
-                self.client.update(sets, (&key.namespace, name, ""), tree).await,
-                event,
-            ),
+            DeploymentAction::Update { name, tree, event } => {
+                let path = (key.namespace.as_str(), name.as_str(), NO_SUBRESOURCE);
+                let written = self.client.update(sets, path, tree).await?;
+
+                (written, event)
+            }
             DeploymentAction::Delete { name, uid } => {
                 let options = DeleteOptions::of(uid);
+                let deleted = self.client.delete(sets, &key.namespace, name, &options).await;
 
-                return match self.client.delete(sets, &key.namespace, name, &options).await {
-                    Err(error) if !failure::is_not_found(&error) => Err(error),
-                    _ => {
-                        let set = ObjectKey::new(key.namespace.clone(), name.clone());
+                if let Err(error) = deleted
+                    && !failure::is_not_found(&error)
+                {
+                    return Err(error);
+                }
 
-                        self.sets_written
-                            .deleted(key, set, uid.clone(), controller_runtime::clock::now());
+                let set_key = ObjectKey::new(key.namespace.clone(), name.clone());
+                self.sets_written.deleted(key, set_key, uid.clone(), clock::now());
 
-                        Ok(true)
-                    }
-                };
+                return Ok(PlanValidity::Valid);
             }
         };
 
         self.sets_written
-            .wrote(key, answer?.metadata.position(), controller_runtime::clock::now());
+            .wrote(key, written.metadata.position(), clock::now());
 
         if let Some(event) = event {
             self.event(deployment, EventType::Normal, "ScalingReplicaSet", event.clone());
         }
 
-        Ok(true)
+        Ok(PlanValidity::Valid)
     }
 
     /// Handles a failed creation of the new set, with the same result as `execute`.
@@ -372,9 +411,9 @@ impl DeploymentController {
         deployment: &WithText<Deployment>,
         name: &str,
         error: kube::Error,
-    ) -> Result<bool, kube::Error> {
+    ) -> Result<PlanValidity, kube::Error> {
         if failure::is_namespace_terminating(&error) {
-            return Ok(false);
+            return Ok(PlanValidity::Outdated);
         }
 
         if failure::is_already_exists(&error) {
@@ -386,9 +425,9 @@ impl DeploymentController {
             return match plan::name_taken(deployment, &taken) {
                 NameConflict::NewSet => {
                     self.sets_written
-                        .wrote(key, taken.metadata.position(), controller_runtime::clock::now());
+                        .wrote(key, taken.metadata.position(), clock::now());
 
-                    Ok(false)
+                    Ok(PlanValidity::Outdated)
                 }
                 NameConflict::Collision(status) => {
                     self.put_status(key, deployment, &status, None).await?;
@@ -402,7 +441,7 @@ impl DeploymentController {
             failure::message(&error)
         );
 
-        if let Some(status) = plan::creation_failed(deployment, &text, controller_runtime::clock::now()) {
+        if let Some(status) = plan::creation_failed(deployment, &text, clock::now()) {
             self.put_status(key, deployment, &status, None).await?;
         }
 
@@ -416,14 +455,17 @@ impl DeploymentController {
         deployment: &WithText<Deployment>,
         plan: &DeploymentPlan,
     ) -> Result<(), kube::Error> {
-        let shown = deployment.metadata.annotations.get(REVISION);
-        let revised = plan.revision.as_ref().filter(|revision| shown != Some(revision));
+        let current_revision = deployment.metadata.annotations.get(REVISION);
+        let new_revision = plan
+            .revision
+            .as_ref()
+            .filter(|revision| current_revision != Some(revision));
 
-        if deployment.status == plan.status && revised.is_none() {
+        if deployment.status == plan.status && new_revision.is_none() {
             return Ok(());
         }
 
-        self.put_status(key, deployment, &plan.status, revised.map(String::as_str))
+        self.put_status(key, deployment, &plan.status, new_revision.map(String::as_str))
             .await
     }
 
@@ -446,11 +488,8 @@ impl DeploymentController {
 
         match self.client.update(&resources::DEPLOYMENTS, path, &tree).await {
             Ok(written) => {
-                self.deployment_written.wrote(
-                    key,
-                    written.metadata.position(),
-                    controller_runtime::clock::now(),
-                );
+                self.deployment_written
+                    .wrote(key, written.metadata.position(), clock::now());
 
                 Ok(())
             }
@@ -459,8 +498,8 @@ impl DeploymentController {
         }
     }
 
-    fn event(&self, deployment: &Deployment, severity: EventType, reason: &str, message: String) {
-        let regarding = ObjectReference::new(&resources::DEPLOYMENTS, &deployment.metadata);
-        self.recorder.event(regarding, severity, reason, message);
+    fn event(&self, deployment: &Deployment, event_type: EventType, reason: &str, message: String) {
+        let reference = ObjectReference::new(&resources::DEPLOYMENTS, &deployment.metadata);
+        self.recorder.event(reference, event_type, reason, message);
     }
 }

@@ -68,8 +68,8 @@ pub(crate) struct DeploymentPlan {
 /// A set in the draft.
 #[derive(Debug, Clone)]
 pub(crate) struct ReplicaSetDraft<'a> {
-    /// The original. `None` for a set that will be created.
-    from: Option<&'a WithText<ReplicaSet>>,
+    /// `None` for a set that will be created.
+    original: Option<&'a WithText<ReplicaSet>>,
     name: String,
     tree: Value,
     annotations: BTreeMap<String, String>,
@@ -90,7 +90,7 @@ static NO_STATUS: ReplicaSetStatus = ReplicaSetStatus {
 impl<'a> ReplicaSetDraft<'a> {
     fn of(set: &'a WithText<ReplicaSet>) -> ReplicaSetDraft<'a> {
         ReplicaSetDraft {
-            from: Some(set),
+            original: Some(set),
             name: set.metadata.name.clone(),
             tree: Value::Null,
             annotations: set.metadata.annotations.clone(),
@@ -100,7 +100,7 @@ impl<'a> ReplicaSetDraft<'a> {
     }
 
     pub(super) fn status(&self) -> &ReplicaSetStatus {
-        self.from.map_or(&NO_STATUS, |set| &set.status)
+        self.original.map_or(&NO_STATUS, |set| &set.status)
     }
 
     /// The number of available pods that will remain. Pods beyond the desired number are about to be deleted.
@@ -110,62 +110,78 @@ impl<'a> ReplicaSetDraft<'a> {
 
     /// Whether the status belongs to the current spec of the set.
     fn is_status_current(&self) -> bool {
-        self.from
+        self.original
             .is_none_or(|set| set.status.observed_generation >= set.metadata.generation)
     }
 
     fn uid(&self) -> &str {
-        self.from.map_or("", |set| &set.metadata.uid)
+        self.original.map_or("", |set| &set.metadata.uid)
     }
 
     fn age_order(&self) -> (Option<Timestamp>, &str) {
         (
-            self.from.and_then(|set| set.metadata.creation_timestamp),
+            self.original.and_then(|set| set.metadata.creation_timestamp),
             &self.name,
         )
     }
 
+    /// The write that makes the set equal to this draft, if one is needed.
     fn action(&self) -> Option<DeploymentAction> {
-        let Some(from) = self.from else {
-            let event = (self.replicas > 0)
-                .then(|| format!("Scaled up replica set {} from 0 to {}", self.name, self.replicas));
-
-            let mut tree = self.tree.clone();
-            tree["metadata"]["annotations"] = json!(self.annotations);
-            tree["spec"]["replicas"] = self.replicas.into();
-
-            return Some(DeploymentAction::Create {
-                name: self.name.clone(),
-                tree,
-                event,
-            });
-        };
-
-        let unchanged = from.spec.replicas == self.replicas
-            && from.metadata.annotations == self.annotations
-            && from.spec.min_ready_seconds == self.min_ready_seconds;
-
-        if unchanged {
-            return None;
+        match self.original {
+            Some(original) => self.update(original),
+            None => Some(self.creation()),
         }
+    }
 
-        let mut tree = from.tree();
+    fn creation(&self) -> DeploymentAction {
+        let mut tree = self.tree.clone();
         tree["metadata"]["annotations"] = json!(self.annotations);
         tree["spec"]["replicas"] = self.replicas.into();
 
-        if from.spec.min_ready_seconds != self.min_ready_seconds {
+        let event = if self.replicas > 0 {
+            Some(format!(
+                "Scaled up replica set {} from 0 to {}",
+                self.name, self.replicas
+            ))
+        } else {
+            None
+        };
+
+        DeploymentAction::Create {
+            name: self.name.clone(),
+            tree,
+            event,
+        }
+    }
+
+    fn update(&self, original: &WithText<ReplicaSet>) -> Option<DeploymentAction> {
+        let is_unchanged = original.spec.replicas == self.replicas
+            && original.metadata.annotations == self.annotations
+            && original.spec.min_ready_seconds == self.min_ready_seconds;
+
+        if is_unchanged {
+            return None;
+        }
+
+        let mut tree = original.tree();
+        tree["metadata"]["annotations"] = json!(self.annotations);
+        tree["spec"]["replicas"] = self.replicas.into();
+
+        if original.spec.min_ready_seconds != self.min_ready_seconds {
             tree["spec"]["minReadySeconds"] = self.min_ready_seconds.into();
         }
 
-        let before = from.spec.replicas;
+        let before = original.spec.replicas;
         let direction = if before < self.replicas { "up" } else { "down" };
 
-        let event = (before != self.replicas).then(|| {
-            format!(
+        let event = if before == self.replicas {
+            None
+        } else {
+            Some(format!(
                 "Scaled {direction} replica set {} from {before} to {}",
                 self.name, self.replicas
-            )
-        });
+            ))
+        };
 
         Some(DeploymentAction::Update {
             name: self.name.clone(),
@@ -187,7 +203,7 @@ struct RolloutDraft<'a> {
 
 /// The next step of a rollout.
 pub(crate) fn plan(view: &DeploymentView<'_>) -> DeploymentPlan {
-    let mut draft = RolloutDraft::take(view);
+    let mut draft = RolloutDraft::new(view);
     let deployment = view.deployment;
 
     if deployment.metadata.deleting() {
@@ -224,7 +240,7 @@ pub(crate) fn plan(view: &DeploymentView<'_>) -> DeploymentPlan {
 }
 
 impl<'a> RolloutDraft<'a> {
-    fn take(view: &'a DeploymentView<'a>) -> RolloutDraft<'a> {
+    fn new(view: &'a DeploymentView<'a>) -> RolloutDraft<'a> {
         let mut sets: Vec<ReplicaSetDraft<'a>> =
             view.sets.iter().map(|set| ReplicaSetDraft::of(set)).collect();
 
@@ -239,8 +255,10 @@ impl<'a> RolloutDraft<'a> {
 
         // If two sets have the template, the older one is the new set.
         let find = |fits: fn(&Value, &Value) -> bool| {
-            sets.iter()
-                .position(|set| set.from.is_some_and(|from| fits(&template_of(from), &template)))
+            sets.iter().position(|set| {
+                set.original
+                    .is_some_and(|original| fits(&template_of(original), &template))
+            })
         };
 
         let at = find(same_template).or_else(|| find(equivalent_template));
@@ -273,9 +291,12 @@ impl<'a> RolloutDraft<'a> {
     fn sync_new_set(&mut self) {
         let next = self.next_revision();
         let deployment = self.view.deployment;
+
         let Some(new) = &mut self.new else { return };
+
         inherit(&mut new.annotations, &deployment.metadata.annotations, next);
         new.min_ready_seconds = deployment.spec.min_ready_seconds;
+
         self.revision = new.annotations.get(REVISION).cloned();
         status::record_found(&deployment.spec, &mut self.status, &new.name, self.view.now);
     }
@@ -298,7 +319,7 @@ impl<'a> RolloutDraft<'a> {
         );
 
         new.replicas = replicas;
-        self.set_size_on(&mut new);
+        self.annotate_size(&mut new);
         self.revision = Some(next.to_string());
 
         if status::has_deadline(self.spec()) {
@@ -310,7 +331,7 @@ impl<'a> RolloutDraft<'a> {
         self.new = Some(new);
     }
 
-    fn set_size_on(&self, set: &mut ReplicaSetDraft<'_>) {
+    fn annotate_size(&self, set: &mut ReplicaSetDraft<'_>) {
         let spec = self.spec();
 
         set_size(
@@ -331,18 +352,18 @@ impl<'a> RolloutDraft<'a> {
     /// Whether `spec.replicas` has changed since a set with pods was last scaled.
     fn was_scaled(&self) -> bool {
         let desired = self.spec().replicas;
-        let mut active = self.all().filter(|set| set.replicas > 0);
+        let active = || self.all().filter(|set| set.replicas > 0);
 
         // Recreate cannot share a change between sets, so that it would never get past this step.
-        if self.spec().strategy.r#type == "Recreate" && self.all().filter(|set| set.replicas > 0).count() > 1
-        {
+        if self.spec().strategy.r#type == "Recreate" && active().count() > 1 {
             return false;
         }
 
-        active.any(|set| size(&set.annotations, DESIRED).is_some_and(|size| size != desired))
+        active().any(|set| size(&set.annotations, DESIRED).is_some_and(|size| size != desired))
     }
 
-    fn set_new(&mut self, replicas: i32) -> bool {
+    /// Returns whether the number of replicas has changed.
+    fn scale_new(&mut self, replicas: i32) -> bool {
         let Some(mut new) = self.new.take() else {
             return false;
         };
@@ -351,19 +372,19 @@ impl<'a> RolloutDraft<'a> {
 
         if changed {
             new.replicas = replicas;
-            self.set_size_on(&mut new);
+            self.annotate_size(&mut new);
         }
 
         self.new = Some(new);
         changed
     }
 
-    fn set_old(&mut self, at: usize, replicas: i32) {
+    fn scale_old(&mut self, at: usize, replicas: i32) {
         let mut old = self.old[at].clone();
 
         if old.replicas != replicas {
             old.replicas = replicas;
-            self.set_size_on(&mut old);
+            self.annotate_size(&mut old);
             self.old[at] = old;
         }
     }
@@ -371,30 +392,40 @@ impl<'a> RolloutDraft<'a> {
     /// Applies a change of `spec.replicas` without continuing the rollout.
     fn scale(&mut self) {
         let desired = self.spec().replicas;
-        let new_active = self.new.as_ref().is_some_and(|set| set.replicas > 0);
-
-        let active: Vec<usize> = (0..self.old.len())
+        let is_new_active = self.new.as_ref().is_some_and(|set| set.replicas > 0);
+        let active_old: Vec<usize> = (0..self.old.len())
             .filter(|at| self.old[*at].replicas > 0)
             .collect();
 
-        match (new_active, active.as_slice()) {
-            (true, []) => self.resize_new(desired),
-            (false, [only]) => self.resize_old(*only, desired),
-            (false, []) if self.new.is_some() => self.resize_new(desired),
-            (false, []) if self.old.is_empty() => {}
-            (false, []) => self.resize_old(self.old.len() - 1, desired),
-            _ if self.is_rollout_done() => {
-                for at in active {
-                    self.set_old(at, 0);
-                }
+        // Without active old sets, the new set gets all replicas, or else the latest old one.
+        if active_old.is_empty() {
+            if self.new.is_some() {
+                self.resize_new(desired);
+            } else if !self.old.is_empty() {
+                self.resize_old(self.old.len() - 1, desired);
             }
-            _ if self.spec().strategy.r#type == "RollingUpdate" => self.scale_in_proportion(),
-            _ => {}
+
+            return;
+        }
+
+        if !is_new_active && active_old.len() == 1 {
+            self.resize_old(active_old[0], desired);
+            return;
+        }
+
+        if self.is_rollout_done() {
+            for at in active_old {
+                self.scale_old(at, 0);
+            }
+        } else if self.spec().strategy.r#type == "RollingUpdate" {
+            self.scale_in_proportion();
         }
     }
 
     fn resize_new(&mut self, replicas: i32) {
-        self.new = self.new.take().map(|new| self.resized(new, replicas));
+        if let Some(new) = self.new.take() {
+            self.new = Some(self.resized(new, replicas));
+        }
     }
 
     fn resize_old(&mut self, at: usize, replicas: i32) {
@@ -409,7 +440,7 @@ impl<'a> RolloutDraft<'a> {
 
         if set.replicas != replicas || is_outdated {
             set.replicas = replicas;
-            self.set_size_on(&mut set);
+            self.annotate_size(&mut set);
         }
 
         set
@@ -460,7 +491,7 @@ impl<'a> RolloutDraft<'a> {
             set.replicas = replicas;
 
             // Written even if the replicas do not change, because the next plan would scale again otherwise.
-            self.set_size_on(&mut set);
+            self.annotate_size(&mut set);
 
             match self.old.iter_mut().find(|old| old.name == set.name) {
                 Some(old) => *old = set,
@@ -469,18 +500,24 @@ impl<'a> RolloutDraft<'a> {
         }
     }
 
+    /// One step of a rolling update: grows the new set if the surge bound allows it, and otherwise shrinks the old ones.
     fn roll(&mut self) {
         self.add_new_set();
-        let desired = self.spec().replicas;
-        let new = self.new.as_ref().map_or(0, |set| set.replicas);
 
-        let target = if new > desired {
+        let desired = self.spec().replicas;
+        let current = self.new.as_ref().map_or(0, |set| set.replicas);
+
+        let target = if current > desired {
             desired
         } else {
-            new_set_replicas(self.spec(), self.total(), new)
+            new_set_replicas(self.spec(), self.total(), current)
         };
 
-        if self.set_new(target) || self.shrink_old() {
+        if self.scale_new(target) {
+            return;
+        }
+
+        if self.shrink_old() {
             return;
         }
 
@@ -490,7 +527,7 @@ impl<'a> RolloutDraft<'a> {
     }
 
     /// Scales down old sets: first by their unavailable pods, then by the available pods beyond the required
-    /// minimum.
+    /// minimum. Returns whether it has scaled a set.
     fn shrink_old(&mut self) -> bool {
         let Some(new) = &self.new else { return false };
 
@@ -518,7 +555,7 @@ impl<'a> RolloutDraft<'a> {
             let victims = unhealthy.min(budget - unhealthy_removed).min(set.replicas);
 
             if victims > 0 {
-                self.set_old(at, set.replicas - victims);
+                self.scale_old(at, set.replicas - victims);
                 unhealthy_removed += victims;
             }
         }
@@ -532,7 +569,7 @@ impl<'a> RolloutDraft<'a> {
             let victims = set.replicas.min(spare - removed);
 
             if victims > 0 {
-                self.set_old(at, set.replicas - victims);
+                self.scale_old(at, set.replicas - victims);
                 removed += victims;
             }
         }
@@ -540,12 +577,16 @@ impl<'a> RolloutDraft<'a> {
         unhealthy_removed + removed > 0
     }
 
+    /// One step of the strategy Recreate: the new set gets pods only after all old pods have ended.
     fn recreate(&mut self) {
         let mut is_scaled_down = false;
 
         for at in 0..self.old.len() {
-            is_scaled_down |= self.old[at].replicas > 0;
-            self.set_old(at, 0);
+            if self.old[at].replicas > 0 {
+                is_scaled_down = true;
+            }
+
+            self.scale_old(at, 0);
         }
 
         if is_scaled_down || self.has_old_pods() {
@@ -553,7 +594,7 @@ impl<'a> RolloutDraft<'a> {
         }
 
         self.add_new_set();
-        self.set_new(self.spec().replicas);
+        self.scale_new(self.spec().replicas);
 
         if status::complete(self.view.deployment, &self.view.deployment.status) {
             self.clean_up();
@@ -562,49 +603,48 @@ impl<'a> RolloutDraft<'a> {
 
     fn has_old_pods(&self) -> bool {
         // A set whose controller has not seen the scale-down may be creating pods.
-        let counted = self
-            .old
-            .iter()
-            .any(|set| set.status().replicas > 0 || !set.is_status_current());
+        let may_have_pods = |set: &ReplicaSetDraft<'_>| set.status().replicas > 0 || !set.is_status_current();
 
-        let new = self.new.as_ref().map_or("", |set| set.uid());
-        counted || self.view.pods.iter().any(|(uid, pods)| uid != new && *pods > 0)
+        if self.old.iter().any(may_have_pods) {
+            return true;
+        }
+
+        let new_uid = self.new.as_ref().map(ReplicaSetDraft::uid).unwrap_or_default();
+        self.view
+            .pods
+            .iter()
+            .any(|(uid, pods)| uid != new_uid && *pods > 0)
     }
 
     /// Deletes the oldest empty sets beyond the history limit.
     fn clean_up(&mut self) {
-        let Some(limit) = self
-            .spec()
-            .revision_history_limit
-            .filter(|limit| *limit != i32::MAX)
-        else {
-            return;
+        let limit = match self.spec().revision_history_limit {
+            None | Some(i32::MAX) => return,
+            Some(limit) => usize::try_from(limit).unwrap_or(0),
         };
 
         let mut existing: Vec<&ReplicaSetDraft<'a>> = self
             .old
             .iter()
-            .filter(|set| set.from.is_some_and(|from| !from.metadata.deleting()))
+            .filter(|set| set.original.is_some_and(|original| !original.metadata.deleting()))
             .collect();
 
-        let surplus = existing.len().saturating_sub(usize::try_from(limit).unwrap_or(0));
+        let surplus = existing.len().saturating_sub(limit);
         existing.sort_by_key(|set| revision(&set.annotations));
         existing.truncate(surplus);
 
-        let empty = existing.into_iter().filter(|set| {
-            let is_current = set
-                .from
-                .is_some_and(|from| from.metadata.generation <= from.status.observed_generation);
+        let mut deletions = Vec::new();
 
-            set.status().replicas == 0 && set.replicas == 0 && is_current
-        });
+        for set in existing {
+            let is_empty = set.replicas == 0 && set.status().replicas == 0;
 
-        let deletions: Vec<DeploymentAction> = empty
-            .map(|set| DeploymentAction::Delete {
-                name: set.name.clone(),
-                uid: set.uid().to_owned(),
-            })
-            .collect();
+            if is_empty && set.is_status_current() {
+                deletions.push(DeploymentAction::Delete {
+                    name: set.name.clone(),
+                    uid: set.uid().to_owned(),
+                });
+            }
+        }
 
         self.deletions = deletions;
     }
@@ -631,26 +671,28 @@ impl<'a> RolloutDraft<'a> {
         let deployment = self.view.deployment;
         let name = self.new.as_ref().map(|set| set.name.as_str());
         status::update_progress(deployment, &self.status, &mut status, name, self.view.now);
+
         let all: Vec<&ReplicaSetDraft<'_>> = self.all().collect();
         status::copy_failure(&mut status, &all, self.new.as_ref());
+
         self.finish(status)
     }
 
     fn finish(self, status: DeploymentStatus) -> DeploymentPlan {
-        let deleted = |name: &str| {
-            self.deletions.iter().any(
-                |action| matches!(action, DeploymentAction::Delete { name: deleted, .. } if deleted == name),
-            )
-        };
+        let mut actions = Vec::new();
 
-        let writes = self
-            .new
-            .iter()
-            .chain(&self.old)
-            .filter(|set| !deleted(&set.name))
-            .filter_map(ReplicaSetDraft::action);
+        for set in self.new.iter().chain(&self.old) {
+            let is_deleted = self.deletions.iter().any(
+                |deletion| matches!(deletion, DeploymentAction::Delete { name, .. } if *name == set.name),
+            );
 
-        let actions: Vec<DeploymentAction> = writes.chain(self.deletions.iter().cloned()).collect();
+            if !is_deleted && let Some(action) = set.action() {
+                actions.push(action);
+            }
+        }
+
+        actions.extend(self.deletions);
+
         let wake_at = status::wake_at(self.view.deployment, &status);
 
         DeploymentPlan {
@@ -673,8 +715,11 @@ fn new_set<'a>(deployment: &WithText<Deployment>, collisions: Option<i32>) -> Re
     let mut template = source["spec"]["template"].take();
     let hash = template_hash(&template, collisions);
     template["metadata"]["labels"][HASH_LABEL] = hash.as_str().into();
+
     let mut selector = source["spec"]["selector"].take();
     selector["matchLabels"][HASH_LABEL] = hash.as_str().into();
+
+    // The name is shortened to leave room for a hyphen and the hash.
     let metadata = &deployment.metadata;
     let prefix: String = metadata.name.chars().take(NAME_MAX - 1 - hash.len()).collect();
     let name = format!("{prefix}-{hash}");
@@ -698,7 +743,7 @@ fn new_set<'a>(deployment: &WithText<Deployment>, collisions: Option<i32>) -> Re
     }
 
     ReplicaSetDraft {
-        from: None,
+        original: None,
         name,
         tree,
         annotations: BTreeMap::new(),

@@ -31,7 +31,7 @@ struct DisruptionController {
     pods: Cache<Pod>,
 }
 
-pub(crate) fn start(starter: &mut ControllerContext<'_>, pods: &Cache<Pod>) {
+pub(crate) fn start(context: &mut ControllerContext<'_>, pods: &Cache<Pod>) {
     let budgets = Cache::<WithTree<PodDisruptionBudget>>::new();
     let queue = WorkQueue::with_retry_max(SCALE_PERIOD);
     let changed = queue.clone();
@@ -49,9 +49,9 @@ pub(crate) fn start(starter: &mut ControllerContext<'_>, pods: &Cache<Pod>) {
         }
     });
 
-    let client = starter.client("disruption-controller");
-    stale::start(starter, client.clone(), pods);
-    let recorder = starter.recorder(&client, "controllermanager");
+    let client = context.client("disruption-controller");
+    stale::start(context, client.clone(), pods);
+    let recorder = context.recorder(&client, "controllermanager");
 
     let controller = Arc::new(DisruptionController {
         client,
@@ -60,8 +60,8 @@ pub(crate) fn start(starter: &mut ControllerContext<'_>, pods: &Cache<Pod>) {
         pods: pods.clone(),
     });
 
-    starter.work(controller, queue, WORKERS, vec![budgets.synced(), pods.synced()]);
-    starter.follow(&budgets, WatchSource::all(&resources::BUDGETS));
+    context.work(controller, queue, WORKERS, vec![budgets.synced(), pods.synced()]);
+    context.follow(&budgets, WatchSource::all(&resources::BUDGETS));
 }
 
 impl Reconcile for DisruptionController {

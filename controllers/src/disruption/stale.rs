@@ -20,7 +20,7 @@ struct StaleDisruptionController {
     pods: Cache<Pod>,
 }
 
-pub(super) fn start(starter: &mut ControllerContext<'_>, client: Client, pods: &Cache<Pod>) {
+pub(super) fn start(context: &mut ControllerContext<'_>, client: Client, pods: &Cache<Pod>) {
     let queue = WorkQueue::new();
     let marked = queue.clone();
 
@@ -30,7 +30,7 @@ pub(super) fn start(starter: &mut ControllerContext<'_>, client: Client, pods: &
         }
     });
 
-    starter.work(
+    context.work(
         Arc::new(StaleDisruptionController {
             client,
             pods: pods.clone(),

@@ -1,5 +1,11 @@
 //! Publishes the endpoints of each Service as EndpointSlices and as an Endpoints object.
 //!
+//! Three controllers share the caches. Each takes the key of a Service and has a pure plan:
+//!
+//! - `EndpointSliceController` writes slices for the pods that a Service selects (`slices`).
+//! - `EndpointsController` writes the Endpoints object for the same pods (`subsets`).
+//! - `MirrorController` copies the Endpoints of a Service without a selector into slices (`mirror`).
+//!
 //! Upstream: `pkg/controller/endpointslice`, `pkg/controller/endpoint`, `pkg/controller/endpointslicemirroring`.
 
 mod hints;
@@ -19,7 +25,8 @@ use std::time::Duration;
 
 use controller_runtime::{
     Action, Cache, CacheChange, Client, DeleteOptions, EventRecorder, EventType, Expectations, ObjectKey,
-    ObjectMetadata, ObjectReference, ObjectView as _, Reconcile, WatchSource, WorkQueue, WritePacer, failure,
+    ObjectMetadata, ObjectReference, ObjectView as _, Reconcile, WatchSource, WorkQueue, WritePacer, clock,
+    failure,
 };
 use futures::future::BoxFuture;
 
@@ -36,6 +43,10 @@ const ZONE: &str = "topology.kubernetes.io/zone";
 const WORKERS: usize = 5;
 /// Pause until the next attempt if a cache lacks a write of this controller.
 const LAG_PAUSE: Duration = Duration::from_secs(1);
+/// In the path of a write: the object itself.
+const NO_SUBRESOURCE: &str = "";
+/// In the path of a creation: the object has the name, or its prefix.
+const NO_NAME: &str = "";
 
 /// The caches that the controllers share.
 #[derive(Clone)]
@@ -45,8 +56,8 @@ struct EndpointCaches {
     nodes: Cache<Node>,
 }
 
-pub(crate) fn start(starter: &mut ControllerContext<'_>, pods: &Cache<Pod>, nodes: &Cache<Node>) {
-    let sources = EndpointCaches {
+pub(crate) fn start(context: &mut ControllerContext<'_>, pods: &Cache<Pod>, nodes: &Cache<Node>) {
+    let caches = EndpointCaches {
         services: Cache::new(),
         pods: pods.clone(),
         nodes: nodes.clone(),
@@ -54,64 +65,60 @@ pub(crate) fn start(starter: &mut ControllerContext<'_>, pods: &Cache<Pod>, node
 
     let slices = Cache::<WithText<SliceMetadata>>::new();
     let endpoints = Cache::<WithText<MetadataOnly>>::new();
-    start_slices(starter, &sources, &slices);
-    start_endpoints(starter, &sources, &endpoints);
-    start_mirror(starter, &sources, &slices, &endpoints);
-    starter.follow(&slices, WatchSource::all(&resources::ENDPOINT_SLICES));
-    starter.follow(&endpoints, WatchSource::all(&resources::ENDPOINTS));
-    starter.follow(&sources.services, WatchSource::all(&resources::SERVICES));
+
+    start_slices(context, &caches, &slices);
+    start_endpoints(context, &caches, &endpoints);
+    start_mirror(context, &caches, &slices, &endpoints);
+
+    context.follow(&slices, WatchSource::all(&resources::ENDPOINT_SLICES));
+    context.follow(&endpoints, WatchSource::all(&resources::ENDPOINTS));
+    context.follow(&caches.services, WatchSource::all(&resources::SERVICES));
 }
 
 fn start_slices(
-    starter: &mut ControllerContext<'_>,
-    sources: &EndpointCaches,
+    context: &mut ControllerContext<'_>,
+    caches: &EndpointCaches,
     slices: &Cache<WithText<SliceMetadata>>,
 ) {
     let queue = WorkQueue::new();
-    let pace = sources.feed(&queue);
-    let touched = queue.clone();
+    let pacer = caches.queue_changes(&queue);
+    let slice_queue = queue.clone();
 
     slices.on_change(move |change| {
-        for slice in [change.old, change.new]
-            .into_iter()
-            .flatten()
-            .filter(|slice| slices::is_managed(&slice.metadata))
-        {
-            if let Some(service) = slice.metadata.labels.get(SERVICE_NAME) {
+        for slice in [change.old, change.new].into_iter().flatten() {
+            if slices::is_managed(&slice.metadata)
+                && let Some(key) = service_of(&slice.metadata)
+            {
                 let is_copy = change.old.is_none() && slice.metadata.owner_references.is_empty();
-
-                add(
-                    &touched,
-                    ObjectKey::new(slice.metadata.namespace.clone(), service.clone()),
-                    is_copy,
-                );
+                enqueue(&slice_queue, key, is_copy);
             }
         }
     });
 
     let cpus = Arc::<Mutex<ZoneCpus>>::default();
-    let shifted = queue.clone();
-    let counted = Arc::clone(&cpus);
-    let services = sources.services.clone();
+    let node_queue = queue.clone();
+    let node_cpus = Arc::clone(&cpus);
+    let services = caches.services.clone();
 
-    sources.nodes.on_change(move |change| {
+    caches.nodes.on_change(move |change| {
         let name = &change.latest().metadata.name;
         let new = change.new.map(Arc::as_ref);
 
-        if counted
+        let has_changed = node_cpus
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
-            .observe(name, new)
-        {
-            services
-                .group(Service::ZONE_HINTS)
-                .iter()
-                .for_each(|service| shifted.add(service.metadata.key()));
+            .observe(name, new);
+
+        // The hints of these Services depend on the CPUs of all zones.
+        if has_changed {
+            for service in services.group(Service::ZONE_HINTS) {
+                node_queue.add(service.metadata.key());
+            }
         }
     });
 
-    let client = starter.client("endpointslice-controller");
-    let recorder = starter.recorder(&client, "endpoint-slice-controller");
+    let client = context.client("endpointslice-controller");
+    let recorder = context.recorder(&client, "endpoint-slice-controller");
 
     let controller = Arc::new(EndpointSliceController {
         writer: SliceWriter {
@@ -119,25 +126,25 @@ fn start_slices(
             written: Expectations::default(),
         },
         triggers: TriggerTimeTracker::default(),
-        pace,
-        reporter: SliceReporter::new(starter.metrics.clone(), recorder, slices.clone()),
+        pacer,
+        reporter: SliceReporter::new(context.metrics.clone(), recorder, slices.clone()),
         cpus,
-        sources: sources.clone(),
+        caches: caches.clone(),
         slices: slices.clone(),
     });
 
-    starter.work(controller, queue, WORKERS, sources.synced_and(slices.synced()));
+    context.work(controller, queue, WORKERS, caches.synced_and(slices.synced()));
 }
 
 fn start_endpoints(
-    starter: &mut ControllerContext<'_>,
-    sources: &EndpointCaches,
+    context: &mut ControllerContext<'_>,
+    caches: &EndpointCaches,
     endpoints: &Cache<WithText<MetadataOnly>>,
 ) {
     let queue = WorkQueue::new();
-    let pace = sources.feed(&queue);
-    let touched = queue.clone();
-    let services = sources.services.clone();
+    let pacer = caches.queue_changes(&queue);
+    let endpoints_queue = queue.clone();
+    let services = caches.services.clone();
 
     endpoints.on_change(move |change| {
         let key = change.latest().metadata().key();
@@ -145,30 +152,30 @@ fn start_endpoints(
 
         if is_lost || subsets::is_managed(change.latest().metadata()) {
             let is_copy = change.old.is_none() && services.get(&key).is_none();
-            add(&touched, key, is_copy);
+            enqueue(&endpoints_queue, key, is_copy);
         }
     });
 
-    let client = starter.client("endpoint-controller");
-    let recorder = starter.recorder(&client, "endpoint-controller");
+    let client = context.client("endpoint-controller");
+    let recorder = context.recorder(&client, "endpoint-controller");
     let written = Expectations::default();
 
     let controller = Arc::new(EndpointsController {
         client,
         triggers: TriggerTimeTracker::default(),
-        pace,
+        pacer,
         recorder,
-        sources: sources.clone(),
+        caches: caches.clone(),
         endpoints: endpoints.clone(),
         written,
     });
 
-    starter.work(controller, queue, WORKERS, sources.synced_and(endpoints.synced()));
+    context.work(controller, queue, WORKERS, caches.synced_and(endpoints.synced()));
 }
 
 /// Velero restores copies of our objects, and patches each right after it has created it. If the copy were deleted at once, every
 /// restore would warn of each Service. Upstream waits a second for slices, and leaves such Endpoints until it restarts.
-fn add(queue: &WorkQueue, key: ObjectKey, is_copy: bool) {
+fn enqueue(queue: &WorkQueue, key: ObjectKey, is_copy: bool) {
     if is_copy {
         queue.add_after(key, LAG_PAUSE)
     } else {
@@ -176,37 +183,41 @@ fn add(queue: &WorkQueue, key: ObjectKey, is_copy: bool) {
     }
 }
 
+fn service_of(slice: &ObjectMetadata) -> Option<ObjectKey> {
+    let name = slice.labels.get(SERVICE_NAME)?;
+    Some(ObjectKey::new(slice.namespace.clone(), name.clone()))
+}
+
 fn start_mirror(
-    starter: &mut ControllerContext<'_>,
-    sources: &EndpointCaches,
+    context: &mut ControllerContext<'_>,
+    caches: &EndpointCaches,
     slices: &Cache<WithText<SliceMetadata>>,
     endpoints: &Cache<WithText<MetadataOnly>>,
 ) {
     let queue = WorkQueue::new();
-    let changed = queue.clone();
+    let service_queue = queue.clone();
 
-    sources
+    caches
         .services
-        .on_change(move |change| changed.add(change.latest().metadata().key()));
+        .on_change(move |change| service_queue.add(change.latest().metadata().key()));
 
-    let changed = queue.clone();
-    endpoints.on_change(move |change| changed.add(change.latest().metadata().key()));
-    let touched = queue.clone();
+    let endpoints_queue = queue.clone();
+    endpoints.on_change(move |change| endpoints_queue.add(change.latest().metadata().key()));
+
+    let slice_queue = queue.clone();
 
     slices.on_change(move |change| {
-        for slice in [change.old, change.new]
-            .into_iter()
-            .flatten()
-            .filter(|slice| mirror::is_managed(&slice.metadata))
-        {
-            if let Some(service) = slice.metadata.labels.get(SERVICE_NAME) {
-                touched.add(ObjectKey::new(slice.metadata.namespace.clone(), service.clone()));
+        for slice in [change.old, change.new].into_iter().flatten() {
+            if mirror::is_managed(&slice.metadata)
+                && let Some(key) = service_of(&slice.metadata)
+            {
+                slice_queue.add(key);
             }
         }
     });
 
-    let client = starter.client("endpointslicemirroring-controller");
-    let recorder = starter.recorder(&client, "endpointslice-mirroring-controller");
+    let client = context.client("endpointslicemirroring-controller");
+    let recorder = context.recorder(&client, "endpointslice-mirroring-controller");
 
     let controller = Arc::new(MirrorController {
         writer: SliceWriter {
@@ -214,16 +225,16 @@ fn start_mirror(
             written: Expectations::default(),
         },
         recorder,
-        services: sources.services.clone(),
+        services: caches.services.clone(),
         slices: slices.clone(),
         endpoints: endpoints.clone(),
     });
 
-    starter.work(
+    context.work(
         controller,
         queue,
         WORKERS,
-        vec![sources.services.synced(), endpoints.synced(), slices.synced()],
+        vec![caches.services.synced(), endpoints.synced(), slices.synced()],
     );
 }
 
@@ -239,32 +250,32 @@ impl EndpointCaches {
 
     /// Queues the Services whose endpoints a change may affect. Returns the pace of their writes, which delays neither a change
     /// of the Service nor the loss of a ready endpoint.
-    fn feed(&self, queue: &WorkQueue) -> Arc<WritePacer> {
-        let pace = Arc::<WritePacer>::default();
-        let changed = queue.clone();
-        let hurried = Arc::clone(&pace);
+    fn queue_changes(&self, queue: &WorkQueue) -> Arc<WritePacer> {
+        let pacer = Arc::<WritePacer>::default();
+        let service_queue = queue.clone();
+        let service_pacer = Arc::clone(&pacer);
 
         self.services.on_change(move |change| {
             let key = change.latest().metadata().key();
-            hurried.hurry(&key);
-            changed.add(key);
+            service_pacer.hurry(&key);
+            service_queue.add(key);
         });
 
-        let touched = queue.clone();
+        let pod_queue = queue.clone();
         let services = self.services.clone();
-        let hurried = Arc::clone(&pace);
+        let pod_pacer = Arc::clone(&pacer);
 
         self.pods.on_change(move |change| {
             for key in services_of(change, &services) {
                 if change.old.is_some_and(|old| old.ready() && old.active()) {
-                    hurried.hurry(&key);
+                    pod_pacer.hurry(&key);
                 }
 
-                touched.add(key);
+                pod_queue.add(key);
             }
         });
 
-        let moved = queue.clone();
+        let node_queue = queue.clone();
         let services = self.services.clone();
         let pods = self.pods.clone();
 
@@ -272,16 +283,20 @@ impl EndpointCaches {
             let zone =
                 |node: Option<&Arc<Node>>| node.and_then(|node| node.metadata.labels.get(ZONE).cloned());
 
-            if zone(change.old) != zone(change.new) {
-                for pod in pods.group(&crate::views::pod::on_node(&change.latest().metadata.name)) {
-                    for service in selecting(&services, &pod) {
-                        moved.add(service);
-                    }
+            if zone(change.old) == zone(change.new) {
+                return;
+            }
+
+            let node_name = &change.latest().metadata.name;
+
+            for pod in pods.group(&crate::views::pod::on_node(node_name)) {
+                for service in selecting(&services, &pod) {
+                    node_queue.add(service);
                 }
             }
         });
 
-        pace
+        pacer
     }
 
     fn selected_pods(&self, service: &Service) -> Vec<Arc<Pod>> {
@@ -289,27 +304,23 @@ impl EndpointCaches {
             .labelled(&service.metadata.namespace, &service.spec.selector)
     }
 
+    /// The zone of each node that has one of the pods, by the name of the node.
     fn zones(&self, pods: &[Arc<Pod>]) -> BTreeMap<String, String> {
-        let zone = |name: &str| {
-            Some(
-                self.nodes
-                    .get(&ObjectKey::new("", name))?
-                    .metadata
-                    .labels
-                    .get(ZONE)?
-                    .clone(),
-            )
-        };
+        let no_namespace = "";
+        let mut zones = BTreeMap::new();
 
-        let names = pods.iter().map(|pod| pod.spec.node_name.clone());
+        for pod in pods {
+            let node_name = pod.spec.node_name.as_str();
 
-        names
-            .filter_map(|name| {
-                zone(&name)
-                    .filter(|zone| !zone.is_empty())
-                    .map(|zone| (name, zone))
-            })
-            .collect()
+            if let Some(node) = self.nodes.get(&ObjectKey::new(no_namespace, node_name))
+                && let Some(zone) = node.metadata.labels.get(ZONE)
+                && !zone.is_empty()
+            {
+                zones.insert(node_name.to_owned(), zone.clone());
+            }
+        }
+
+        zones
     }
 }
 
@@ -324,24 +335,10 @@ fn selecting(services: &Cache<Service>, pod: &Pod) -> Vec<ObjectKey> {
 }
 
 fn services_of(change: &CacheChange<'_, Pod>, services: &Cache<Service>) -> Vec<ObjectKey> {
-    fn shown(pod: &Pod) -> impl PartialEq {
-        let spec = &pod.spec;
-        let life = (pod.ready(), pod.metadata.deleting(), pod.terminal());
-
-        (
-            pod.addresses(),
-            life,
-            &spec.node_name,
-            &spec.hostname,
-            &spec.subdomain,
-            pod.labels(),
-        )
-    }
-
     if let (Some(old), Some(new)) = (change.old, change.new)
         // A new list can replace a pod with its successor in one change.
         && old.metadata.uid == new.metadata.uid
-        && shown(old) == shown(new)
+        && is_same_endpoint(old, new)
     {
         return Vec::new();
     }
@@ -352,6 +349,18 @@ fn services_of(change: &CacheChange<'_, Pod>, services: &Cache<Service>) -> Vec<
         .filter(|pod| !pod.addresses().is_empty());
 
     endpoints.flat_map(|pod| selecting(services, pod)).collect()
+}
+
+/// Most changes of a pod concern none of the fields that an endpoint shows.
+fn is_same_endpoint(old: &Pod, new: &Pod) -> bool {
+    old.addresses() == new.addresses()
+        && old.ready() == new.ready()
+        && old.metadata.deleting() == new.metadata.deleting()
+        && old.terminal() == new.terminal()
+        && old.spec.node_name == new.spec.node_name
+        && old.spec.hostname == new.spec.hostname
+        && old.spec.subdomain == new.spec.subdomain
+        && old.labels() == new.labels()
 }
 
 /// The slices of a Service that one controller manages.
@@ -371,10 +380,10 @@ fn managed_slices(
 struct EndpointSliceController {
     writer: SliceWriter,
     triggers: TriggerTimeTracker,
-    pace: Arc<WritePacer>,
+    pacer: Arc<WritePacer>,
     reporter: SliceReporter,
     cpus: Arc<Mutex<ZoneCpus>>,
-    sources: EndpointCaches,
+    caches: EndpointCaches,
     slices: Cache<WithText<SliceMetadata>>,
 }
 
@@ -384,10 +393,10 @@ impl Reconcile for EndpointSliceController {
     }
 
     async fn reconcile(&self, key: &ObjectKey) -> Result<Action, kube::Error> {
-        let Some(service) = self.sources.services.get(key) else {
+        let Some(service) = self.caches.services.get(key) else {
             self.writer.written.forget(key);
             self.triggers.forget(key);
-            self.pace.forget(key);
+            self.pacer.forget(key);
             self.reporter.forget(key);
             return Ok(Action::AwaitChange);
         };
@@ -397,26 +406,22 @@ impl Reconcile for EndpointSliceController {
             return Ok(Action::AwaitChange);
         }
 
-        if !self
-            .writer
-            .written
-            .satisfied(key, &self.slices, controller_runtime::clock::now())
-        {
+        if !self.writer.written.satisfied(key, &self.slices, clock::now()) {
             self.reporter.synced("stale");
             return Ok(Action::RequeueAfter(LAG_PAUSE));
         }
 
-        if let Some(pause) = self.pace.pause(key) {
+        if let Some(pause) = self.pacer.pause(key) {
             return Ok(Action::RequeueAfter(pause));
         }
 
-        let pods = self.sources.selected_pods(&service);
+        let pods = self.caches.selected_pods(&service);
         let slices = managed_slices(&self.slices, key, slices::is_managed);
 
         let view = slices::EndpointSliceView {
             service: &service,
             pods: &pods,
-            zones: &self.sources.zones(&pods),
+            zones: &self.caches.zones(&pods),
             shares: &self.shares(&service),
             slices: &slices,
             trigger: self.triggers.next(&service, &pods),
@@ -424,19 +429,25 @@ impl Reconcile for EndpointSliceController {
 
         let plans = slices::plan(&view);
         self.reporter.planned(&service, &plans);
+
+        // A failure in one IP family does not stop the writes of the other. The first error is reported.
         let mut outcome = Ok(());
 
         for plan in &plans {
-            outcome = outcome.and(self.execute(key, &plan.actions).await);
+            let executed = self.execute(key, &plan.actions).await;
+
+            if outcome.is_ok() {
+                outcome = executed;
+            }
         }
 
         if outcome.is_err() {
-            self.pace.hurry(key);
+            self.pacer.hurry(key);
         } else if plans.iter().any(|plan| !plan.actions.is_empty()) {
-            self.pace.wrote(key, pods.len());
+            self.pacer.wrote(key, pods.len());
         }
 
-        let (result, next) = match outcome {
+        let (result_label, action) = match outcome {
             Ok(()) => ("success", Ok(Action::AwaitChange)),
             Err(error) if failure::is_namespace_terminating(&error) => ("success", Ok(Action::AwaitChange)),
             Err(error) if is_outdated(&error) => ("stale", Ok(Action::Retry)),
@@ -453,8 +464,8 @@ impl Reconcile for EndpointSliceController {
             }
         };
 
-        self.reporter.synced(result);
-        next
+        self.reporter.synced(result_label);
+        action
     }
 }
 
@@ -498,12 +509,12 @@ impl SliceWriter {
         let answer = match action {
             slices::EndpointSliceAction::Create(tree) => {
                 self.client
-                    .create(resource, (&key.namespace, "", ""), tree)
+                    .create(resource, (&key.namespace, NO_NAME, NO_SUBRESOURCE), tree)
                     .await?
             }
             slices::EndpointSliceAction::Update { name, tree } => {
                 self.client
-                    .update(resource, (&key.namespace, name, ""), tree)
+                    .update(resource, (&key.namespace, name, NO_SUBRESOURCE), tree)
                     .await?
             }
             slices::EndpointSliceAction::Delete { name, uid } => {
@@ -514,8 +525,7 @@ impl SliceWriter {
 
                 let slice = ObjectKey::new(key.namespace.clone(), name.clone());
 
-                self.written
-                    .deleted(key, slice, uid.clone(), controller_runtime::clock::now());
+                self.written.deleted(key, slice, uid.clone(), clock::now());
 
                 return match answer {
                     Err(error) if !failure::is_not_found(&error) => Err(error),
@@ -524,8 +534,7 @@ impl SliceWriter {
             }
         };
 
-        self.written
-            .wrote(key, answer.metadata.position(), controller_runtime::clock::now());
+        self.written.wrote(key, answer.metadata.position(), clock::now());
 
         Ok(())
     }
@@ -558,11 +567,7 @@ impl Reconcile for MirrorController {
             return Ok(Action::AwaitChange);
         }
 
-        if !self
-            .writer
-            .written
-            .satisfied(key, &self.slices, controller_runtime::clock::now())
-        {
+        if !self.writer.written.satisfied(key, &self.slices, clock::now()) {
             return Ok(Action::RequeueAfter(LAG_PAUSE));
         }
 
@@ -571,9 +576,10 @@ impl Reconcile for MirrorController {
             .as_ref()
             .is_some_and(|service| service.spec.selector.is_empty());
 
-        let endpoints = endpoints
-            .filter(|_| may_be_mirrored)
-            .map(|cached| Endpoints::of(&cached));
+        let endpoints = match endpoints {
+            Some(cached) if may_be_mirrored => Some(Endpoints::of(&cached)),
+            _ => None,
+        };
 
         let plan = mirror::plan(endpoints.as_deref(), service.as_deref(), &slices);
 
@@ -584,7 +590,8 @@ impl Reconcile for MirrorController {
         for action in &plan.actions {
             match self.writer.execute(key, action).await {
                 Err(error) if failure::is_namespace_terminating(&error) => return Ok(Action::AwaitChange),
-                outcome => outcome?,
+                Err(error) => return Err(error),
+                Ok(()) => {}
             }
         }
 
@@ -601,8 +608,8 @@ impl MirrorController {
     /// Records events about addresses that are not mirrored.
     fn record_events(&self, endpoints: &Endpoints, plan: &mirror::MirrorPlan) {
         let record = |reason, text| {
-            let regarding = ObjectReference::new(&resources::ENDPOINTS, &endpoints.metadata);
-            self.recorder.event(regarding, EventType::Warning, reason, text);
+            let reference = ObjectReference::new(&resources::ENDPOINTS, &endpoints.metadata);
+            self.recorder.event(reference, EventType::Warning, reason, text);
         };
 
         let invalid = plan.invalid;
@@ -632,9 +639,9 @@ impl MirrorController {
 struct EndpointsController {
     client: Client,
     triggers: TriggerTimeTracker,
-    pace: Arc<WritePacer>,
+    pacer: Arc<WritePacer>,
     recorder: EventRecorder,
-    sources: EndpointCaches,
+    caches: EndpointCaches,
     endpoints: Cache<WithText<MetadataOnly>>,
     written: Expectations,
 }
@@ -645,16 +652,16 @@ impl Reconcile for EndpointsController {
     }
 
     async fn reconcile(&self, key: &ObjectKey) -> Result<Action, kube::Error> {
-        if self.sources.services.is_unreadable(key) {
+        if self.caches.services.is_unreadable(key) {
             return Ok(Action::Retry);
         }
 
         let current = self.endpoints.get(key);
 
-        let Some(service) = self.sources.services.get(key) else {
+        let Some(service) = self.caches.services.get(key) else {
             self.written.forget(key);
             self.triggers.forget(key);
-            self.pace.forget(key);
+            self.pacer.forget(key);
             return self.remove(key, current.as_deref()).await;
         };
 
@@ -662,28 +669,25 @@ impl Reconcile for EndpointsController {
             return Ok(Action::AwaitChange);
         }
 
-        if !self
-            .written
-            .satisfied(key, &self.endpoints, controller_runtime::clock::now())
-        {
+        if !self.written.satisfied(key, &self.endpoints, clock::now()) {
             return Ok(Action::RequeueAfter(LAG_PAUSE));
         }
 
-        if let Some(pause) = self.pace.pause(key) {
+        if let Some(pause) = self.pacer.pause(key) {
             return Ok(Action::RequeueAfter(pause));
         }
 
-        let pods = self.sources.selected_pods(&service);
+        let pods = self.caches.selected_pods(&service);
         let trigger = self.triggers.next(&service, &pods);
         let resource = &resources::ENDPOINTS;
         let current = current.map(|cached| Endpoints::of(&cached));
 
-        let (answer, reason, what) = match subsets::plan(&service, &pods, current.as_ref(), trigger) {
+        let (answer, reason, operation) = match subsets::plan(&service, &pods, current.as_ref(), trigger) {
             None => return Ok(Action::AwaitChange),
             Some(subsets::EndpointsAction::Create(tree)) => {
                 let answer = self
                     .client
-                    .create(resource, (&key.namespace, "", ""), &tree)
+                    .create(resource, (&key.namespace, NO_NAME, NO_SUBRESOURCE), &tree)
                     .await;
 
                 (
@@ -695,7 +699,7 @@ impl Reconcile for EndpointsController {
             Some(subsets::EndpointsAction::Update(tree)) => {
                 let answer = self
                     .client
-                    .update(resource, (&key.namespace, &key.name, ""), &tree)
+                    .update(resource, (&key.namespace, &key.name, NO_SUBRESOURCE), &tree)
                     .await;
 
                 (
@@ -706,26 +710,30 @@ impl Reconcile for EndpointsController {
             }
         };
 
-        match answer.inspect_err(|_| self.pace.hurry(key)) {
-            Ok(written) => {
-                self.pace.wrote(key, pods.len());
+        // A retry must not wait for the pace of successful writes.
+        if answer.is_err() {
+            self.pacer.hurry(key);
+        }
 
-                self.written
-                    .wrote(key, written.metadata.position(), controller_runtime::clock::now());
+        match answer {
+            Ok(written) => {
+                self.pacer.wrote(key, pods.len());
+
+                self.written.wrote(key, written.metadata.position(), clock::now());
 
                 Ok(Action::AwaitChange)
             }
             Err(error) if failure::is_namespace_terminating(&error) => Ok(Action::AwaitChange),
             Err(error) if is_outdated(&error) => Ok(Action::Retry),
             Err(error) => {
-                let text = format!("{what}: {}", failure::message(&error));
-                let mut regarding = ObjectReference::new(resource, &service.metadata);
+                let text = format!("{operation}: {}", failure::message(&error));
 
-                if let Some(current) = &current {
-                    regarding = ObjectReference::new(resource, &current.metadata);
-                }
+                let reference = match &current {
+                    Some(current) => ObjectReference::new(resource, &current.metadata),
+                    None => ObjectReference::new(resource, &service.metadata),
+                };
 
-                self.recorder.event(regarding, EventType::Warning, reason, text);
+                self.recorder.event(reference, EventType::Warning, reason, text);
                 Err(error)
             }
         }

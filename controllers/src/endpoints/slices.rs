@@ -81,11 +81,13 @@ pub(super) fn is_managed(slice: &ObjectMetadata) -> bool {
 pub(crate) fn plan(view: &EndpointSliceView<'_>) -> Vec<FamilyPlan> {
     let is_wanted = |family: &str| view.service.spec.ip_families.iter().any(|have| have == family);
 
-    let mut plans: Vec<FamilyPlan> = ["IPv4", "IPv6"]
-        .into_iter()
-        .filter(|one| is_wanted(one))
-        .map(|one| plan_family(view, one))
-        .collect();
+    let mut plans = Vec::new();
+
+    for family in ["IPv4", "IPv6"] {
+        if is_wanted(family) {
+            plans.push(plan_family(view, family));
+        }
+    }
 
     // The slices of other families go after those of the last one are written.
     let others = view.slices.iter().filter(|slice| !is_wanted(&slice.address_type));
@@ -122,7 +124,11 @@ fn reused(view: &EndpointSliceView<'_>, actions: Vec<EndpointSliceAction>) -> Ve
             .iter()
             .find(|slice| is_own(view, slice) && delete(slice) == *deletion);
 
-        let Some((old, creation)) = old.and_then(|old| Some((old, creations.next()?))) else {
+        let Some(old) = old else {
+            return true;
+        };
+
+        let Some(creation) = creations.next() else {
             return true;
         };
 
@@ -149,7 +155,7 @@ fn reused(view: &EndpointSliceView<'_>, actions: Vec<EndpointSliceAction>) -> Ve
 }
 
 fn plan_family(view: &EndpointSliceView<'_>, family: &'static str) -> FamilyPlan {
-    let mut groups = wanted(view, family == "IPv6");
+    let mut groups = desired_endpoints(view, family);
     let mut actions = Vec::new();
 
     let slices: Vec<&WithTree<EndpointSlice>> = view
@@ -161,14 +167,16 @@ fn plan_family(view: &EndpointSliceView<'_>, family: &'static str) -> FamilyPlan
 
     let before = served_zones(&slices);
 
-    let hints = view.service.wants_zone_hints().then(|| {
+    let hints = if view.service.wants_zone_hints() {
         let all = groups
             .values_mut()
             .flat_map(|(_, endpoints)| endpoints.iter_mut());
 
         let ready = all.filter(|(_, endpoint)| endpoint["conditions"]["ready"] == true);
-        hints::assign(view.shares, ready.collect(), &before)
-    });
+        Some(hints::assign(view.shares, ready.collect(), &before))
+    } else {
+        None
+    };
 
     let uids = || groups.values().flat_map(|(_, endpoints)| endpoints.keys());
     let endpoints = uids().count();
@@ -216,9 +224,9 @@ fn plan_family(view: &EndpointSliceView<'_>, family: &'static str) -> FamilyPlan
     let mut actions = reused(view, actions);
 
     // A Service with a finalizer still has clients, but a new slice would prolong its deletion.
-    actions.retain(|action| {
-        !(view.service.metadata.deleting() && matches!(action, EndpointSliceAction::Create(_)))
-    });
+    if view.service.metadata.deleting() {
+        actions.retain(|action| !matches!(action, EndpointSliceAction::Create(_)));
+    }
 
     let added = endpoints - kept;
     let removed = before.len().saturating_sub(kept);
@@ -254,12 +262,18 @@ fn served_zones<'a>(slices: &[&'a WithTree<EndpointSlice>]) -> BTreeMap<&'a str,
 }
 
 /// The endpoints of an IP family, grouped by the ports of their pods.
-fn wanted(view: &EndpointSliceView<'_>, ipv6: bool) -> BTreeMap<String, (Vec<Value>, DesiredEndpoints)> {
+fn desired_endpoints(
+    view: &EndpointSliceView<'_>,
+    family: &str,
+) -> BTreeMap<String, (Vec<Value>, DesiredEndpoints)> {
     let mut groups = BTreeMap::<Vec<Option<i32>>, DesiredEndpoints>::new();
     let service = view.service;
     let mut is_complete = true;
 
-    for pod in view.pods.iter().filter(|pod| is_endpoint(pod, true)) {
+    let ipv6 = family == "IPv6";
+    let with_terminating = true;
+
+    for pod in view.pods.iter().filter(|pod| is_endpoint(pod, with_terminating)) {
         let Some(address) = address_of(pod, ipv6) else {
             continue;
         };

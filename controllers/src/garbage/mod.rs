@@ -66,14 +66,14 @@ struct GarbageCollector {
 }
 
 pub(crate) fn start(
-    starter: &mut ControllerContext<'_>,
+    context: &mut ControllerContext<'_>,
     emptied: DeletionListener,
     freed: QuotaUsageListener,
 ) {
-    let client = starter.client("generic-garbage-collector");
-    let recorder = starter.recorder(&client, "garbage-collector-controller");
-    let reader = starter.reader.clone();
-    let metrics = starter.metrics.clone();
+    let client = context.client("generic-garbage-collector");
+    let recorder = context.recorder(&client, "garbage-collector-controller");
+    let reader = context.reader.clone();
+    let metrics = context.metrics.clone();
     let quarantine = Quarantine::default();
 
     // A graph that lacks a dependent would let an owner go too early, so it is built again after a panic.
@@ -111,8 +111,8 @@ pub(crate) fn start(
         )
     };
 
-    starter.spawn(
-        panics::restarting(NAME, starter.cancel.clone(), start)
+    context.spawn(
+        panics::restarting(NAME, context.cancel.clone(), start)
             .map(drop)
             .boxed(),
     );

@@ -20,7 +20,7 @@ struct AbandonedPodController {
 }
 
 pub(super) fn start(
-    starter: &mut ControllerContext<'_>,
+    context: &mut ControllerContext<'_>,
     client: Client,
     jobs: &Cache<WithText<Job>>,
     pods: &Cache<Pod>,
@@ -59,7 +59,7 @@ pub(super) fn start(
         pods: pods.clone(),
     });
 
-    starter.work(controller, queue, WORKERS, vec![jobs.synced(), pods.synced()]);
+    context.work(controller, queue, WORKERS, vec![jobs.synced(), pods.synced()]);
 }
 
 /// Whether a pod has the finalizer although it has no controller, or its job is finished or gone. A job that adopts the

@@ -51,7 +51,7 @@ struct JobController {
     queue: WorkQueue,
 }
 
-pub(crate) fn start(starter: &mut ControllerContext<'_>, jobs: &Cache<JobWithText>, pods: &Cache<Pod>) {
+pub(crate) fn start(context: &mut ControllerContext<'_>, jobs: &Cache<JobWithText>, pods: &Cache<Pod>) {
     let queue = WorkQueue::new();
     let changed = queue.clone();
     jobs.on_change(move |change| changed.add(change.latest().metadata().key()));
@@ -66,13 +66,13 @@ pub(crate) fn start(starter: &mut ControllerContext<'_>, jobs: &Cache<JobWithTex
         }
     });
 
-    let client = starter.client("job-controller");
-    abandoned::start(starter, client.clone(), jobs, pods);
-    let recorder = starter.recorder(&client, "job-controller");
+    let client = context.client("job-controller");
+    abandoned::start(context, client.clone(), jobs, pods);
+    let recorder = context.recorder(&client, "job-controller");
 
     let controller = Arc::new(JobController {
         control: PodControl::new(client, recorder, &resources::JOBS),
-        cleaner: starter.client("ttl-after-finished-controller"),
+        cleaner: context.client("ttl-after-finished-controller"),
         jobs: jobs.clone(),
         pods: pods.clone(),
         job_written: Expectations::default(),
@@ -80,7 +80,7 @@ pub(crate) fn start(starter: &mut ControllerContext<'_>, jobs: &Cache<JobWithTex
         queue: queue.clone(),
     });
 
-    starter.work(controller, queue, WORKERS, vec![jobs.synced(), pods.synced()]);
+    context.work(controller, queue, WORKERS, vec![jobs.synced(), pods.synced()]);
 }
 
 impl Reconcile for JobController {

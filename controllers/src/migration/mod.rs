@@ -28,7 +28,7 @@ const PATCHES_MAX: usize = 8;
 /// How long a migration waits for its resource, whose definition may be created with it.
 const UNKNOWN_MAX: SignedDuration = SignedDuration::from_mins(1);
 
-pub(crate) fn start(starter: &mut ControllerContext<'_>, gated: &GatedResources) {
+pub(crate) fn start(context: &mut ControllerContext<'_>, gated: &GatedResources) {
     let queue = WorkQueue::new();
     let migrations = Cache::<WithTree<MetadataOnly>>::new();
     let touched = queue.clone();
@@ -39,10 +39,10 @@ pub(crate) fn start(starter: &mut ControllerContext<'_>, gated: &GatedResources)
         }
     });
 
-    gated.follow(starter, &migrations, &resources::MIGRATIONS);
-    let client = starter.client("storage-version-migrator-controller");
+    gated.follow(context, &migrations, &resources::MIGRATIONS);
+    let client = context.client("storage-version-migrator-controller");
 
-    starter.work(
+    context.work(
         Arc::new(StorageVersionMigrator { client, migrations }),
         queue,
         1,

@@ -59,7 +59,7 @@ impl DeletionListener {
 }
 
 pub(crate) fn start(
-    starter: &mut ControllerContext<'_>,
+    context: &mut ControllerContext<'_>,
     namespaces: &Cache<Namespace>,
     enabled: bool,
 ) -> DeletionListener {
@@ -85,11 +85,11 @@ pub(crate) fn start(
     });
 
     let controller = Arc::new(NamespaceController {
-        client: starter.client("namespace-controller"),
+        client: context.client("namespace-controller"),
         namespaces: namespaces.clone(),
     });
 
-    starter.work(controller, queue, 10, vec![namespaces.synced()]);
+    context.work(controller, queue, 10, vec![namespaces.synced()]);
     emptied
 }
 

@@ -47,7 +47,7 @@ fn lock(missing: &MissingNodes) -> MutexGuard<'_, BTreeMap<String, Instant>> {
     missing.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-pub(crate) fn start(starter: &mut ControllerContext<'_>, pods: &Cache<Pod>, nodes: &Cache<Node>) {
+pub(crate) fn start(context: &mut ControllerContext<'_>, pods: &Cache<Pod>, nodes: &Cache<Node>) {
     let queue = WorkQueue::with_retry_max(COUNT_PAUSE);
     let missing = MissingNodes::default();
     let deleted = queue.clone();
@@ -96,16 +96,16 @@ pub(crate) fn start(starter: &mut ControllerContext<'_>, pods: &Cache<Pod>, node
     });
 
     let controller = Arc::new(PodGcController {
-        client: starter.client("pod-garbage-collector"),
+        client: context.client("pod-garbage-collector"),
         nodes: nodes.clone(),
         pods: pods.clone(),
         missing,
-        terminal_max: starter.settings.terminal_pods_max,
-        metrics: starter.metrics.clone(),
-        uptime: starter.uptime.clone(),
+        terminal_max: context.settings.terminal_pods_max,
+        metrics: context.metrics.clone(),
+        uptime: context.uptime.clone(),
     });
 
-    starter.work(controller, queue, 1, vec![nodes.synced(), pods.synced()]);
+    context.work(controller, queue, 1, vec![nodes.synced(), pods.synced()]);
 }
 
 /// Whether the pod is being deleted, and no node agent will complete that.

@@ -258,7 +258,7 @@ pub(crate) struct NodeIpamController {
 }
 
 pub(crate) fn start(
-    starter: &mut ControllerContext<'_>,
+    context: &mut ControllerContext<'_>,
     (pods, nodes): (&Cache<Pod>, &Cache<Node>),
     cidrs: &[String],
     has_lifecycle: bool,
@@ -267,11 +267,11 @@ pub(crate) fn start(
 
     let named: Vec<(String, CidrPool)> = cidrs
         .iter()
-        .filter_map(|cidr| Some((cidr.clone(), CidrPool::divided(cidr, &starter.settings)?)))
+        .filter_map(|cidr| Some((cidr.clone(), CidrPool::divided(cidr, &context.settings)?)))
         .collect();
 
     let pools: Vec<CidrPool> = named.iter().map(|(_, pool)| *pool).collect();
-    export(&starter.metrics, named, nodes.clone());
+    export(&context.metrics, named, nodes.clone());
 
     let pause = if has_lifecycle {
         LIFECYCLE_PAUSE
@@ -311,19 +311,19 @@ pub(crate) fn start(
         }
     });
 
-    let client = starter.client("node-controller");
+    let client = context.client("node-controller");
 
     let controller = Arc::new(NodeIpamController {
-        recorder: starter.recorder(&client, "cidrAllocator"),
+        recorder: context.recorder(&client, "cidrAllocator"),
         client,
         nodes: nodes.clone(),
         pods: pods.clone(),
-        uptime: starter.uptime.clone(),
+        uptime: context.uptime.clone(),
         pools,
         assigned,
     });
 
-    starter.work(
+    context.work(
         Arc::clone(&controller),
         queue,
         1,

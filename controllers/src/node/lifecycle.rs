@@ -96,7 +96,7 @@ struct NodeLifecycleController {
 }
 
 pub(crate) fn start(
-    starter: &mut ControllerContext<'_>,
+    context: &mut ControllerContext<'_>,
     (pods, nodes): (&Cache<Pod>, &Cache<Node>),
     options: &ControllerOptions,
     ipam: Option<Arc<NodeIpamController>>,
@@ -104,8 +104,8 @@ pub(crate) fn start(
     let queue = WorkQueue::with_retry_max(RETRY_MAX);
     let leases = Cache::<Lease>::new();
     let changed = queue.clone();
-    let zones = Arc::new(Mutex::new(ZoneHealth::new(starter.settings)));
-    export(&starter.metrics, &zones);
+    let zones = Arc::new(Mutex::new(ZoneHealth::new(context.settings)));
+    export(&context.metrics, &zones);
     let others = nodes.clone();
     let counted = Arc::clone(&zones);
 
@@ -149,14 +149,14 @@ pub(crate) fn start(
     });
 
     let namespace = format!("metadata.namespace={LEASE_NAMESPACE}");
-    starter.follow(&leases, WatchSource::all(&resources::LEASES).fields(&namespace));
-    let client = starter.client("node-controller");
+    context.follow(&leases, WatchSource::all(&resources::LEASES).fields(&namespace));
+    let client = context.client("node-controller");
 
     let controller = Arc::new(NodeLifecycleController {
-        recorder: starter.recorder(&client, "node-controller"),
-        evictions: starter.recorder(&client, "taint-eviction-controller"),
+        recorder: context.recorder(&client, "node-controller"),
+        evictions: context.recorder(&client, "taint-eviction-controller"),
         client,
-        reader: starter.reader.clone(),
+        reader: context.reader.clone(),
         nodes: nodes.clone(),
         leases: leases.clone(),
         pods: pods.clone(),
@@ -167,12 +167,12 @@ pub(crate) fn start(
         ipam,
         grace: options.node_grace,
         registered_until: options.registered_until,
-        startup_grace: starter.settings.node_startup_grace,
-        metrics: starter.metrics.clone(),
-        uptime: starter.uptime.clone(),
+        startup_grace: context.settings.node_startup_grace,
+        metrics: context.metrics.clone(),
+        uptime: context.uptime.clone(),
     });
 
-    starter.work(
+    context.work(
         controller,
         queue,
         4,

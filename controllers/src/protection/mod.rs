@@ -35,11 +35,11 @@ pub(crate) struct StorageCaches {
     pub(crate) volumes: Cache<ProtectedObject>,
 }
 
-pub(crate) fn start(starter: &mut ControllerContext<'_>, storage: &StorageCaches, pods: &Cache<Pod>) {
-    start_claims(starter, storage, pods);
-    start_volumes(starter, storage);
-    start_classes(starter, storage);
-    used::start(starter, (&storage.claims, &storage.volumes), pods);
+pub(crate) fn start(context: &mut ControllerContext<'_>, storage: &StorageCaches, pods: &Cache<Pod>) {
+    start_claims(context, storage, pods);
+    start_volumes(context, storage);
+    start_classes(context, storage);
+    used::start(context, (&storage.claims, &storage.volumes), pods);
 }
 
 /// A volume without its finalizer. `None` if it has none.
@@ -50,7 +50,7 @@ pub(crate) fn unprotected(volume: &Value) -> Option<Value> {
     is_protected.then(|| plan::without_finalizer(volume, plan::VOLUME_FINALIZER))
 }
 
-fn start_claims(starter: &mut ControllerContext<'_>, storage: &StorageCaches, pods: &Cache<Pod>) {
+fn start_claims(context: &mut ControllerContext<'_>, storage: &StorageCaches, pods: &Cache<Pod>) {
     let queue = WorkQueue::new();
     let deleted = TerminatingClaims::default();
     let known = deleted.clone();
@@ -87,7 +87,7 @@ fn start_claims(starter: &mut ControllerContext<'_>, storage: &StorageCaches, po
     });
 
     let protection = ProtectionFinalizer {
-        client: starter.client("pvc-protection-controller"),
+        client: context.client("pvc-protection-controller"),
         resource: &resources::CLAIMS,
         finalizer: plan::CLAIM_FINALIZER,
         objects: storage.claims.clone(),
@@ -99,21 +99,21 @@ fn start_claims(starter: &mut ControllerContext<'_>, storage: &StorageCaches, po
         deleted,
     };
 
-    starter.work(Arc::new(claims), queue, 1, vec![storage.claims.synced()]);
+    context.work(Arc::new(claims), queue, 1, vec![storage.claims.synced()]);
 }
 
-fn start_volumes(starter: &mut ControllerContext<'_>, storage: &StorageCaches) {
+fn start_volumes(context: &mut ControllerContext<'_>, storage: &StorageCaches) {
     let queue = WorkQueue::new();
     queue_on_change(&storage.volumes, &queue, plan::VOLUME_FINALIZER);
 
     let protection = ProtectionFinalizer {
-        client: starter.client("pv-protection-controller"),
+        client: context.client("pv-protection-controller"),
         resource: &resources::VOLUMES,
         finalizer: plan::VOLUME_FINALIZER,
         objects: storage.volumes.clone(),
     };
 
-    starter.work(
+    context.work(
         Arc::new(VolumeProtectionController(protection)),
         queue,
         1,
@@ -121,7 +121,7 @@ fn start_volumes(starter: &mut ControllerContext<'_>, storage: &StorageCaches) {
     );
 }
 
-fn start_classes(starter: &mut ControllerContext<'_>, storage: &StorageCaches) {
+fn start_classes(context: &mut ControllerContext<'_>, storage: &StorageCaches) {
     let queue = WorkQueue::new();
     let classes = Cache::<ProtectedObject>::new();
     queue_on_change(&classes, &queue, plan::CLASS_FINALIZER);
@@ -140,10 +140,10 @@ fn start_classes(starter: &mut ControllerContext<'_>, storage: &StorageCaches) {
         });
     }
 
-    starter.follow(&classes, WatchSource::all(&resources::ATTRIBUTES_CLASSES));
+    context.follow(&classes, WatchSource::all(&resources::ATTRIBUTES_CLASSES));
 
     let protection = ProtectionFinalizer {
-        client: starter.client("volumeattributesclass-protection-controller"),
+        client: context.client("volumeattributesclass-protection-controller"),
         resource: &resources::ATTRIBUTES_CLASSES,
         finalizer: plan::CLASS_FINALIZER,
         objects: classes.clone(),
@@ -155,7 +155,7 @@ fn start_classes(starter: &mut ControllerContext<'_>, storage: &StorageCaches) {
         storage.volumes.synced(),
     ];
 
-    starter.work(
+    context.work(
         Arc::new(ClassProtectionController {
             protection,
             storage: storage.clone(),
@@ -166,7 +166,7 @@ fn start_classes(starter: &mut ControllerContext<'_>, storage: &StorageCaches) {
     );
 }
 
-pub(crate) fn start_groups(starter: &mut ControllerContext<'_>, gated: &GatedResources, pods: &Cache<Pod>) {
+pub(crate) fn start_groups(context: &mut ControllerContext<'_>, gated: &GatedResources, pods: &Cache<Pod>) {
     let queue = WorkQueue::new();
     let groups = Cache::<ProtectedObject>::new();
     let finalizer = kinds::scheduling::pod_group::FINALIZER;
@@ -182,8 +182,8 @@ pub(crate) fn start_groups(starter: &mut ControllerContext<'_>, gated: &GatedRes
         }
     });
 
-    gated.follow(starter, &groups, &resources::POD_GROUPS);
-    let client = starter.client("podgroup-protection-controller");
+    gated.follow(context, &groups, &resources::POD_GROUPS);
+    let client = context.client("podgroup-protection-controller");
 
     let protection = ProtectionFinalizer {
         client,
@@ -192,7 +192,7 @@ pub(crate) fn start_groups(starter: &mut ControllerContext<'_>, gated: &GatedRes
         objects: groups,
     };
 
-    starter.work(
+    context.work(
         Arc::new(PodGroupProtectionController(protection, pods.clone())),
         queue,
         1,

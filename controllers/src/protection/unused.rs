@@ -25,7 +25,7 @@ struct UnusedClaimController {
     pods: Cache<Pod>,
 }
 
-pub(crate) fn start(starter: &mut ControllerContext<'_>, claims: &Cache<ProtectedObject>, pods: &Cache<Pod>) {
+pub(crate) fn start(context: &mut ControllerContext<'_>, claims: &Cache<ProtectedObject>, pods: &Cache<Pod>) {
     let queue = WorkQueue::new();
     let changed = queue.clone();
 
@@ -49,7 +49,7 @@ pub(crate) fn start(starter: &mut ControllerContext<'_>, claims: &Cache<Protecte
         }
     });
 
-    let client = starter.client("pvc-protection-controller");
+    let client = context.client("pvc-protection-controller");
 
     let reporter = UnusedClaimController {
         client,
@@ -57,7 +57,7 @@ pub(crate) fn start(starter: &mut ControllerContext<'_>, claims: &Cache<Protecte
         pods: pods.clone(),
     };
 
-    starter.work(Arc::new(reporter), queue, 1, vec![claims.synced(), pods.synced()]);
+    context.work(Arc::new(reporter), queue, 1, vec![claims.synced(), pods.synced()]);
 }
 
 impl Reconcile for UnusedClaimController {

@@ -21,7 +21,7 @@ struct UsedVolumeController {
 }
 
 pub(super) fn start(
-    starter: &mut ControllerContext<'_>,
+    context: &mut ControllerContext<'_>,
     (claims, volumes): (&StorageCache, &StorageCache),
     pods: &Cache<Pod>,
 ) {
@@ -44,7 +44,7 @@ pub(super) fn start(
         }
     });
 
-    let client = starter.client("pv-protection-controller");
+    let client = context.client("pv-protection-controller");
     let ready = vec![claims.synced(), volumes.synced()];
 
     let marker = UsedVolumeController {
@@ -54,7 +54,7 @@ pub(super) fn start(
         volumes: volumes.clone(),
     };
 
-    starter.work(Arc::new(marker), queue, 1, ready);
+    context.work(Arc::new(marker), queue, 1, ready);
 }
 
 /// A pod can fail without having had its volumes. A container that never started reports the Unix epoch or no time.

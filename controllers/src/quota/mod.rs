@@ -71,7 +71,7 @@ struct UncountedQuotaController {
     later: WorkQueue,
 }
 
-pub(crate) fn start(starter: &mut ControllerContext<'_>, pods: &Cache<Pod>) -> QuotaUsageListener {
+pub(crate) fn start(context: &mut ControllerContext<'_>, pods: &Cache<Pod>) -> QuotaUsageListener {
     let freed = QuotaUsageListener::default();
     let urgent = WorkQueue::new();
     let counted = freed.queue.clone();
@@ -115,10 +115,10 @@ pub(crate) fn start(starter: &mut ControllerContext<'_>, pods: &Cache<Pod>) -> Q
         }
     });
 
-    starter.follow(&freed.quotas, WatchSource::all(&resources::RESOURCE_QUOTAS));
+    context.follow(&freed.quotas, WatchSource::all(&resources::RESOURCE_QUOTAS));
 
     let controller = Arc::new(QuotaController {
-        client: starter.client("resourcequota-controller"),
+        client: context.client("resourcequota-controller"),
     });
 
     let first = Arc::new(UncountedQuotaController {
@@ -126,9 +126,9 @@ pub(crate) fn start(starter: &mut ControllerContext<'_>, pods: &Cache<Pod>) -> Q
         later: freed.queue.clone(),
     });
 
-    starter.work(first, urgent, WORKERS, vec![freed.quotas.synced()]);
+    context.work(first, urgent, WORKERS, vec![freed.quotas.synced()]);
 
-    starter.work(
+    context.work(
         controller,
         freed.queue.clone(),
         WORKERS,

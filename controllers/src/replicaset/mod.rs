@@ -1,5 +1,8 @@
 //! Maintains the number of pods of ReplicaSets and ReplicationControllers.
 //!
+//! A change of a set or of one of its pods queues the set. A reconcile claims the pods that the set selects, executes the
+//! step that `plan` returns, and writes the status.
+//!
 //! Upstream: `pkg/controller/replicaset`, `pkg/controller/replication`.
 
 mod plan;
@@ -60,29 +63,31 @@ struct ReplicaSetController {
     pods: Cache<Pod>,
     /// The writes to the status of a set.
     set_written: Expectations,
-    pace: WritePacer,
+    pacer: WritePacer,
 }
 
 pub(crate) fn start(
-    starter: &mut ControllerContext<'_>,
+    context: &mut ControllerContext<'_>,
     kind: &'static ReplicaSetKind,
     sets: &Cache<CachedReplicaSet>,
     pods: &Cache<Pod>,
 ) {
     let queue = WorkQueue::new();
-    let changed = queue.clone();
-    sets.on_change(move |change| changed.add(change.latest().metadata().key()));
-    let touched = queue.clone();
+
+    let set_queue = queue.clone();
+    sets.on_change(move |change| set_queue.add(change.latest().metadata().key()));
+
+    let pod_queue = queue.clone();
     let owners = sets.clone();
 
     pods.on_change(move |change| {
         for key in owners_of(change, &kind.resource.kind, &owners, |set| selector(set)) {
-            touched.add(key);
+            pod_queue.add(key);
         }
     });
 
-    let client = starter.client(kind.controller);
-    let recorder = starter.recorder(&client, kind.controller);
+    let client = context.client(kind.controller);
+    let recorder = context.recorder(&client, kind.controller);
 
     let controller = Arc::new(ReplicaSetController {
         kind,
@@ -90,10 +95,10 @@ pub(crate) fn start(
         sets: sets.clone(),
         pods: pods.clone(),
         set_written: Expectations::default(),
-        pace: WritePacer::default(),
+        pacer: WritePacer::default(),
     });
 
-    starter.work(controller, queue, WORKERS, vec![sets.synced(), pods.synced()]);
+    context.work(controller, queue, WORKERS, vec![sets.synced(), pods.synced()]);
 }
 
 /// The selector of a set. An empty selector is ignored, because it would select all pods.
@@ -112,7 +117,7 @@ impl Reconcile for ReplicaSetController {
         let Some(set) = self.sets.get(key) else {
             self.control.forget(key);
             self.set_written.forget(key);
-            self.pace.forget(key);
+            self.pacer.forget(key);
             return Ok(Action::AwaitChange);
         };
 
@@ -122,10 +127,10 @@ impl Reconcile for ReplicaSetController {
 
         // The deployment controller relies on the status, so nothing is counted while the cache lacks writes
         // of this controller.
-        let fresh =
+        let is_fresh =
             self.set_written.satisfied(key, &self.sets, now) && self.control.fresh(key, &self.pods, now);
 
-        if !fresh {
+        if !is_fresh {
             return Ok(Action::RequeueAfter(LAG_PAUSE));
         }
 
@@ -137,7 +142,7 @@ impl Reconcile for ReplicaSetController {
             &self.pods,
         );
 
-        let Some((owned, unclaimed)) = claimed.await? else {
+        let Some((owned, claim_error)) = claimed.await? else {
             return Ok(Action::AwaitChange);
         };
 
@@ -163,45 +168,72 @@ impl Reconcile for ReplicaSetController {
             now,
         };
 
-        let created = match plan::plan(&view) {
-            Some(ReplicaSetAction::Create(_))
-                if terminating > 0
-                    && !is_alive(&self.control.client, self.kind.resource, set.metadata()).await? =>
-            {
-                return Ok(Action::RequeueAfter(LAG_PAUSE));
-            }
+        let action = plan::plan(&view);
+
+        // Pods may be terminating because the set was deleted, which its cache does not show yet.
+        if matches!(action, Some(ReplicaSetAction::Create(_)))
+            && terminating > 0
+            && !is_alive(&self.control.client, self.kind.resource, set.metadata()).await?
+        {
+            return Ok(Action::RequeueAfter(LAG_PAUSE));
+        }
+
+        let executed = match action {
             Some(action) => self.execute(&set, action).await,
             None => Ok(0),
         };
 
-        let created_count = *created.as_ref().unwrap_or(&0);
-        let failure = created.err();
-        let words = failure.as_ref().map(failure::message);
-        let mut status = plan::with_created(plan::status(&view, words.as_deref()), created_count);
-
-        status.terminating_replicas = status
-            .terminating_replicas
-            .filter(|_| self.kind.counts_terminating);
-
-        let pause = self.pace.pause(key).filter(|_| plan::may_wait(&set, &status));
+        // The status reports a failed step, so it is written before the error is returned.
+        let status = self.status_after(&view, &executed);
+        let pause = match self.pacer.pause(key) {
+            Some(pause) if plan::may_wait(&set, &status) => Some(pause),
+            _ => None,
+        };
 
         if pause.is_none() && set.status != status {
             self.write_status(key, &set, &status).await?;
-            self.pace.wrote(key, owned.len());
+            self.pacer.wrote(key, owned.len());
         }
 
-        if let Some(error) = failure.or(unclaimed) {
+        executed?;
+
+        if let Some(error) = claim_error {
             return Err(error);
         }
 
-        let wake =
-            plan::wake_at(&view).map(|at| Duration::try_from(at.duration_since(now)).unwrap_or_default());
+        if let Some(pause) = pause {
+            return Ok(Action::RequeueAfter(pause));
+        }
 
-        Ok(pause.or(wake).map_or(Action::AwaitChange, Action::RequeueAfter))
+        // No event announces that a ready pod has become available.
+        let Some(wake_at) = plan::wake_at(&view) else {
+            return Ok(Action::AwaitChange);
+        };
+
+        let until_available = Duration::try_from(wake_at.duration_since(now)).unwrap_or_default();
+        Ok(Action::RequeueAfter(until_available))
     }
 }
 
 impl ReplicaSetController {
+    fn status_after(
+        &self,
+        view: &ReplicaSetView<'_>,
+        executed: &Result<usize, kube::Error>,
+    ) -> ReplicaSetStatus {
+        let mut status = match executed {
+            Ok(created) => plan::with_created(plan::status(view, None), *created),
+            Err(error) => plan::status(view, Some(&failure::message(error))),
+        };
+
+        if !self.kind.counts_terminating {
+            status.terminating_replicas = None;
+        }
+
+        status
+    }
+
+    /// Counts the pods of all sets with the same owner, so that a scale-down begins on the fullest nodes.
     fn related_on_node(&self, set: &CachedReplicaSet) -> BTreeMap<String, usize> {
         let siblings = match set.metadata().controller() {
             Some(owner) => self.sets.group(&controlled_by(&owner.uid)),
@@ -235,12 +267,14 @@ impl ReplicaSetController {
         match action {
             ReplicaSetAction::Create(count) => {
                 let pod = pod_of(&set.tree(), self.kind.resource, metadata);
+                let pods = podcontrol::burst(std::iter::repeat_n(&pod, count));
 
-                self.control
-                    .create_all(metadata, &podcontrol::burst(std::iter::repeat_n(&pod, count)))
-                    .await
+                self.control.create_all(metadata, &pods).await
             }
-            ReplicaSetAction::Delete(pods) => self.control.delete_all(metadata, pods).await.map(|()| 0),
+            ReplicaSetAction::Delete(pods) => {
+                self.control.delete_all(metadata, pods).await?;
+                Ok(0)
+            }
         }
     }
 

@@ -35,6 +35,29 @@ pub(crate) enum ReplicaSetAction {
     Delete(Vec<(String, String)>),
 }
 
+/// Pods with a lower rank are deleted first, as upstream: the less a pod contributes, the earlier. The order of the fields is
+/// the order of the criteria.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct DeletionRank {
+    has_node: bool,
+    phase: PhaseRank,
+    is_ready: bool,
+    cost: i32,
+    related_on_node: Reverse<usize>,
+    ready_age: i64,
+    /// Of containers, and then of sidecars.
+    restarts: Reverse<(i32, i32)>,
+    age: i64,
+    uid: String,
+}
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum PhaseRank {
+    Pending,
+    Unknown,
+    Running,
+}
+
 /// The step towards `spec.replicas`, if one is needed.
 pub(crate) fn plan(view: &ReplicaSetView<'_>) -> Option<ReplicaSetAction> {
     let have = view.active.len();
@@ -49,7 +72,7 @@ pub(crate) fn plan(view: &ReplicaSetView<'_>) -> Option<ReplicaSetAction> {
     }
 
     let mut victims = view.active.clone();
-    victims.sort_by_cached_key(|pod| rank(view, pod));
+    victims.sort_by_cached_key(|pod| deletion_rank(view, pod));
     victims.truncate((have - want).min(BURST_MAX));
 
     let named = victims
@@ -59,12 +82,11 @@ pub(crate) fn plan(view: &ReplicaSetView<'_>) -> Option<ReplicaSetAction> {
     Some(ReplicaSetAction::Delete(named.collect()))
 }
 
-/// The order in which pods are deleted, as upstream: the less a pod contributes, the earlier.
-fn rank(view: &ReplicaSetView<'_>, pod: &Pod) -> impl Ord + use<> {
+fn deletion_rank(view: &ReplicaSetView<'_>, pod: &Pod) -> DeletionRank {
     let phase = match pod.status.phase.as_str() {
-        "Pending" => 0,
-        "Running" => 2,
-        _ => 1,
+        "Pending" => PhaseRank::Pending,
+        "Running" => PhaseRank::Running,
+        _ => PhaseRank::Unknown,
     };
 
     let cost: i32 = pod
@@ -80,26 +102,17 @@ fn rank(view: &ReplicaSetView<'_>, pod: &Pod) -> impl Ord + use<> {
         .copied()
         .unwrap_or(0);
 
-    let (restarts, sidecar_restarts) = pod.restarts();
-
-    (
-        (
-            !pod.spec.node_name.is_empty(),
-            phase,
-            pod.ready(),
-            cost,
-            Reverse(related),
-        ),
-        (
-            age_class(view, pod.ready_since()),
-            Reverse(restarts),
-            Reverse(sidecar_restarts),
-        ),
-        (
-            age_class(view, pod.metadata.creation_timestamp),
-            pod.metadata.uid.clone(),
-        ),
-    )
+    DeletionRank {
+        has_node: !pod.spec.node_name.is_empty(),
+        phase,
+        is_ready: pod.ready(),
+        cost,
+        related_on_node: Reverse(related),
+        ready_age: age_class(view, pod.ready_since()),
+        restarts: Reverse(pod.restarts()),
+        age: age_class(view, pod.metadata.creation_timestamp),
+        uid: pod.metadata.uid.clone(),
+    }
 }
 
 /// The order of magnitude of an age. Pods of a similar age count as equal, so that a scale-down does not
@@ -151,40 +164,49 @@ pub(crate) fn may_wait(set: &ReplicaSet, new: &ReplicaSetStatus) -> bool {
     let is_final = new.available_replicas == set.spec.replicas
         && (new.available_replicas != old.available_replicas || new.terminating_replicas.unwrap_or(0) == 0);
 
-    new != old
-        && !is_final
-        && (new.observed_generation, new.replicas, &new.conditions)
-            == (old.observed_generation, old.replicas, &old.conditions)
-        && new.ready_replicas >= old.ready_replicas
-        && new.available_replicas >= old.available_replicas
+    let is_same_rollout = new.observed_generation == old.observed_generation
+        && new.replicas == old.replicas
+        && new.conditions == old.conditions;
+
+    let has_lost_pods =
+        new.ready_replicas < old.ready_replicas || new.available_replicas < old.available_replicas;
+
+    new != old && is_same_rollout && !has_lost_pods && !is_final
 }
 
 fn conditions(view: &ReplicaSetView<'_>, failure: Option<&str>) -> Vec<WorkloadCondition> {
-    const KIND: &str = "ReplicaFailure";
+    const REPLICA_FAILURE: &str = "ReplicaFailure";
+
     let mut conditions = view.set.status.conditions.clone();
-    let is_present = conditions.iter().any(|condition| condition.r#type == KIND);
 
-    match failure {
-        None => conditions.retain(|condition| condition.r#type != KIND),
-        Some(message) if !is_present => {
-            let is_creating = view.active.len() < usize::try_from(view.set.spec.replicas).unwrap_or(0);
+    let Some(message) = failure else {
+        conditions.retain(|condition| condition.r#type != REPLICA_FAILURE);
+        return conditions;
+    };
 
-            conditions.push(WorkloadCondition {
-                r#type: KIND.to_owned(),
-                status: "True".to_owned(),
-                last_update_time: None,
-                last_transition_time: Some(view.now),
-                reason: if is_creating {
-                    "FailedCreate"
-                } else {
-                    "FailedDelete"
-                }
-                .to_owned(),
-                message: message.to_owned(),
-            });
-        }
-        Some(_) => {}
+    // The first failure stays, so that repeated failures cause no further writes.
+    if conditions
+        .iter()
+        .any(|condition| condition.r#type == REPLICA_FAILURE)
+    {
+        return conditions;
     }
+
+    let is_creating = view.active.len() < usize::try_from(view.set.spec.replicas).unwrap_or(0);
+    let reason = if is_creating {
+        "FailedCreate"
+    } else {
+        "FailedDelete"
+    };
+
+    conditions.push(WorkloadCondition {
+        r#type: REPLICA_FAILURE.to_owned(),
+        status: "True".to_owned(),
+        last_update_time: None,
+        last_transition_time: Some(view.now),
+        reason: reason.to_owned(),
+        message: message.to_owned(),
+    });
 
     conditions
 }
@@ -209,57 +231,50 @@ mod tests {
     use json_tree::json;
 
     use super::*;
+    use crate::described::{self, Described};
 
-    fn pod(word: &str, at: usize) -> Pod {
-        let name: String = word.chars().take_while(char::is_ascii_alphabetic).collect();
-        let has = |mark: char| word.contains(mark);
-        let phase = if has('?') { "Pending" } else { "Running" };
-        let ready = if has('!') { "True" } else { "False" };
+    /// A pod with a higher position `at` is older.
+    fn pod(text: &str, at: usize) -> Pod {
+        let pod = Described::new(
+            text,
+            &["ready", "pending", "unscheduled", "node", "cost", "restarts"],
+        );
 
-        let after = |mark: char| -> Option<String> {
-            let rest = word.split_once(mark)?.1;
-
-            Some(
-                rest.chars()
-                    .take_while(|c| c.is_ascii_alphanumeric() || *c == '-')
-                    .collect(),
-            )
+        let phase = if pod.is("pending") { "Pending" } else { "Running" };
+        let ready = if pod.is("ready") { "True" } else { "False" };
+        let node = if pod.is("unscheduled") {
+            ""
+        } else {
+            pod.value("node").unwrap_or("n")
         };
-
+        let cost = pod.value("cost").unwrap_or("0");
+        let restarts: i32 = pod.value("restarts").unwrap_or("0").parse().unwrap();
         let created = Timestamp::from_second(1000 - i64::try_from(at).unwrap()).unwrap();
 
         json_tree::from_value(json!({
             "metadata": {
-                "name": name,
-                "uid": name,
+                "name": pod.name,
+                "uid": pod.name,
                 "creationTimestamp": created.to_string(),
-                "annotations": { DELETION_COST: after('$').unwrap_or_else(|| "0".to_owned()) },
+                "annotations": { DELETION_COST: cost },
             },
-            "spec": { "nodeName": if has('-') { String::new() } else { after('@').unwrap_or_else(|| "n".to_owned()) } },
+            "spec": { "nodeName": node },
             "status": {
                 "phase": phase,
                 "conditions": [{ "type": "Ready", "status": ready, "lastTransitionTime": "1970-01-01T00:10:00Z" }],
-                "containerStatuses": [{ "name": "c", "restartCount": after('*').unwrap_or_default().parse::<i32>().unwrap_or(0) }],
+                "containerStatuses": [{ "name": "c", "restartCount": restarts }],
             },
         }))
         .unwrap()
     }
 
-    /// `REPLICAS | PODS`, a pod being a name, then `!` ready, `?` pending, `-` on no node,
-    /// `@n` on that node, `$c` deletion cost, `*r` restarts; listed from new to old.
-    /// Expected: `+N` pods created, or `-NAME` for each deleted one in order.
-    fn check(given: &str, expect: &str) {
-        let (replicas, pods) = given.split_once('|').unwrap();
-
-        let pods: Vec<Pod> = pods
-            .split_whitespace()
+    /// The pods are listed from new to old.
+    fn check(replicas: i32, given: &str, expect: &str) {
+        let pods: Vec<Pod> = described::each(given)
             .enumerate()
-            .map(|(at, word)| pod(word, at))
+            .map(|(at, text)| pod(text, at))
             .collect();
-
-        let set: ReplicaSet =
-            json_tree::from_value(json!({ "spec": { "replicas": replicas.trim().parse::<i32>().unwrap() } }))
-                .unwrap();
+        let set: ReplicaSet = json_tree::from_value(json!({ "spec": { "replicas": replicas } })).unwrap();
 
         let mut related_on_node = BTreeMap::<String, usize>::new();
 
@@ -277,12 +292,12 @@ mod tests {
 
         let done = match plan(&view) {
             None => String::new(),
-            Some(ReplicaSetAction::Create(count)) => format!("+{count}"),
+            Some(ReplicaSetAction::Create(count)) => format!("create {count}"),
             Some(ReplicaSetAction::Delete(victims)) => victims
                 .iter()
-                .map(|(name, _)| format!("-{name}"))
+                .map(|(name, _)| format!("delete {name}"))
                 .collect::<Vec<_>>()
-                .join(" "),
+                .join(", "),
         };
 
         assert_eq!(done, expect, "{given}");
@@ -290,21 +305,21 @@ mod tests {
 
     #[test]
     fn pods_are_created_or_deleted_up_to_the_desired_number() {
-        check("2 | a! b!", "");
-        check("5 | a! b!", "+3");
-        check("900 |", "+500");
-        check("0 | a! b", "-b -a");
+        check(2, "a ready, b ready", "");
+        check(5, "a ready, b ready", "create 3");
+        check(900, "", "create 500");
+        check(0, "a ready, b", "delete b, delete a");
     }
 
     #[test]
     fn scaling_down_deletes_the_least_useful_pods() {
-        check("1 | a! b c!@m", "-b -a");
-        check("2 | a! b!? c!", "-b");
-        check("2 | a! b?- c!", "-b");
-        check("2 | a!$5 b!$-1 c!", "-b");
-        check("2 | a!@x b!@y c!@y", "-b");
-        check("2 | a! b!*3 c!", "-b");
-        check("2 | a!@x b!@y c!@z", "-a");
+        check(1, "a ready, b, c ready node=m", "delete b, delete a");
+        check(2, "a ready, b ready pending, c ready", "delete b");
+        check(2, "a ready, b pending unscheduled, c ready", "delete b");
+        check(2, "a ready cost=5, b ready cost=-1, c ready", "delete b");
+        check(2, "a ready node=x, b ready node=y, c ready node=y", "delete b");
+        check(2, "a ready, b ready restarts=3, c ready", "delete b");
+        check(2, "a ready node=x, b ready node=y, c ready node=z", "delete a");
     }
 
     #[test]
@@ -315,7 +330,7 @@ mod tests {
         }))
         .unwrap();
 
-        let pods = [pod("a!", 0), pod("b", 1)];
+        let pods = [pod("a ready", 0), pod("b", 1)];
         let now = Timestamp::from_second(2000).unwrap();
 
         let view = ReplicaSetView {

@@ -113,6 +113,7 @@ fn decide(
         Err((plugin, why)) => return impossible(snapshot, plugin, &why),
     };
 
+    // Pods may have been evicted from the nominated node for this pod, so that node comes first.
     if let Some((node, state)) = snapshot.node(&pod.status.nominated_node_name)
         && advice.is_none_or(|advice| advice.scores.contains_key(&node.metadata.name))
         && attempt.reject(node, state).is_none()
@@ -120,7 +121,7 @@ fn decide(
         return assigned(&attempt, node, state);
     }
 
-    let FilteredNodes { fitting, rejected } = filtered(&mut attempt, advice, tie);
+    let FilteredNodes { fitting, rejected } = filter_nodes(&mut attempt, advice, tie);
 
     if let Some(why) = attempt.devices.failure.take() {
         return ScheduleResult::Failed(format!("running \"DynamicResources\" filter plugin: {why}"));
@@ -138,9 +139,13 @@ fn decide(
         }
     }
 
-    let best = scores.iter().max();
-    let equal: Vec<usize> = (0..scores.len()).filter(|at| scores.get(*at) == best).collect();
-    let (node, state) = fitting[equal[tie % equal.len()]];
+    let best_score = scores.iter().max();
+    let best_nodes: Vec<usize> = (0..scores.len())
+        .filter(|at| scores.get(*at) == best_score)
+        .collect();
+    let chosen = best_nodes[tie % best_nodes.len()];
+
+    let (node, state) = fitting[chosen];
     assigned(&attempt, node, state)
 }
 
@@ -155,23 +160,25 @@ pub(crate) fn survey(
         return CandidateNodes::default();
     };
 
-    let FilteredNodes { fitting, rejected } = filtered(&mut attempt, None, tie);
+    let FilteredNodes { fitting, rejected } = filter_nodes(&mut attempt, None, tie);
 
-    let victims = fitting
-        .is_empty()
-        .then(|| candidates(&mut attempt, &rejected, tie).unwrap_or_default());
+    let victims = if fitting.is_empty() {
+        candidates(&mut attempt, &rejected, tie).unwrap_or_default()
+    } else {
+        Vec::new()
+    };
 
     CandidateNodes {
         nodes: fitting
             .iter()
             .map(|(node, _)| node.metadata.name.clone())
             .collect(),
-        victims: victims.unwrap_or_default(),
+        victims,
     }
 }
 
 /// Examines nodes until enough of them are suitable.
-fn filtered<'a>(
+fn filter_nodes<'a>(
     attempt: &mut SchedulingAttempt<'a>,
     advice: Option<&ExtenderResults>,
     tie: usize,
@@ -180,27 +187,41 @@ fn filtered<'a>(
     let profile = &attempt.class.incoming.profile;
     let enough = profile.sample(snapshot.count());
 
-    let nodes: &mut dyn Iterator<Item = _> =
-        match named_nodes(attempt.pod).filter(|_| profile.filters.has(SchedulerPlugin::NodeAffinity)) {
-            Some(names) => &mut names.into_iter().filter_map(|name| snapshot.node(name)),
-            None if snapshot.count() <= enough => &mut snapshot.nodes(),
-            None => &mut snapshot.scattered(tie),
-        };
+    // A pod whose affinity names its nodes, such as that of a DaemonSet, needs no search.
+    let names = if profile.filters.has(SchedulerPlugin::NodeAffinity) {
+        named_nodes(attempt.pod)
+    } else {
+        None
+    };
 
-    let mut all = FilteredNodes::default();
+    let nodes: &mut dyn Iterator<Item = _> = match names {
+        Some(names) => &mut names.into_iter().filter_map(|name| snapshot.node(name)),
+        None if snapshot.count() <= enough => &mut snapshot.nodes(),
+        None => &mut snapshot.scattered(tie),
+    };
+
+    let mut filtered = FilteredNodes::default();
 
     for (node, state) in nodes {
-        match attempt.reject(node, state).or_else(|| advice?.reject(node)) {
-            Some(rejection) => all.rejected.push((node, state, rejection)),
-            None => all.fitting.push((node, state)),
+        let mut rejection = attempt.reject(node, state);
+
+        if rejection.is_none()
+            && let Some(advice) = advice
+        {
+            rejection = advice.reject(node);
         }
 
-        if all.fitting.len() == enough {
+        match rejection {
+            Some(rejection) => filtered.rejected.push((node, state, rejection)),
+            None => filtered.fitting.push((node, state)),
+        }
+
+        if filtered.fitting.len() == enough {
             break;
         }
     }
 
-    all
+    filtered
 }
 
 impl ExtenderResults {
@@ -286,7 +307,11 @@ fn unschedulable(
 
     let mut plugins = BTreeSet::new();
     plugins.extend(rejected.iter().map(|(_, _, rejection)| rejection.plugin));
-    plugins.extend((total > rejected.len()).then_some(SchedulerPlugin::NodeAffinity));
+
+    // The nodes that were not examined are those that the affinity of the pod does not name.
+    if total > rejected.len() {
+        plugins.insert(SchedulerPlugin::NodeAffinity);
+    }
 
     let reasons: Vec<&RejectionReasons> = rejected
         .iter()
@@ -309,28 +334,22 @@ fn unschedulable(
         "still not schedulable"
     };
 
-    let of_volumes = attempt
+    let volume_advice = attempt
         .claims
         .advice(rejected.iter().map(|(node, _, rejection)| (*node, rejection)));
 
-    plugins.extend(of_volumes.is_some().then_some(SchedulerPlugin::VolumeBinding));
-    let end = of_volumes.map(|text| format!(" {text}")).unwrap_or_default();
+    let mut end = String::new();
+
+    if let Some(text) = volume_advice {
+        plugins.insert(SchedulerPlugin::VolumeBinding);
+        end = format!(" {text}");
+    }
 
     if !attempt.class.incoming.profile.preempts {
         return without_eviction(format!("{available} {devices}{end}"), plugins, None);
     }
 
-    let preemption = candidates(attempt, rejected, tie).map_or_else(std::convert::identity, |all| {
-        let best = advice
-            .map_or(&all, |advice| &advice.victims)
-            .iter()
-            .min_by_key(|victims| victims.cost());
-
-        best.map_or_else(
-            || PreemptionResult::NotEligible("no candidate node for preemption".to_owned()),
-            |best| PreemptionResult::Evict(Arc::clone(best)),
-        )
-    });
+    let preemption = choose_victims(attempt, rejected, advice, tie);
 
     let message = match &preemption {
         PreemptionResult::Evict(_) => available,
@@ -344,5 +363,28 @@ fn unschedulable(
         plugins,
         preemption,
         misplaced: None,
+    }
+}
+
+/// Chooses the cheapest eviction. If extenders were asked, only those that they accepted count.
+fn choose_victims(
+    attempt: &mut SchedulingAttempt<'_>,
+    rejected: &[RejectedNode<'_>],
+    advice: Option<&ExtenderResults>,
+    tie: usize,
+) -> PreemptionResult {
+    let possible = match candidates(attempt, rejected, tie) {
+        Ok(possible) => possible,
+        Err(refusal) => return refusal,
+    };
+
+    let accepted = match advice {
+        Some(advice) => &advice.victims,
+        None => &possible,
+    };
+
+    match accepted.iter().min_by_key(|victims| victims.cost()) {
+        Some(cheapest) => PreemptionResult::Evict(Arc::clone(cheapest)),
+        None => PreemptionResult::NotEligible("no candidate node for preemption".to_owned()),
     }
 }

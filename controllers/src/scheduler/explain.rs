@@ -13,7 +13,7 @@ use super::plugin::SchedulerPlugin;
 use super::relocation::PodRelocation;
 use super::snapshot::SchedulerSnapshot;
 use super::view::Pod;
-use super::{Scheduler, SchedulerState, with_memo};
+use super::{Scheduler, SchedulerState, with_equivalence_cache};
 
 /// Number of nodes in a report: those of the largest cluster that upstream supports.
 const NODES_MAX: usize = 5000;
@@ -38,7 +38,7 @@ impl SchedulingExplainer {
         let (profile, _) = scheduler.profile(&pod)?;
 
         let SchedulerState {
-            memo,
+            equivalence_cache,
             snapshot,
             assumed,
             ..
@@ -50,8 +50,8 @@ impl SchedulingExplainer {
             ));
         }
 
-        let report = with_memo(&pod, memo, |memo| {
-            by_node(&pod, memo.class(&pod, profile, snapshot), snapshot)
+        let report = with_equivalence_cache(&pod, equivalence_cache, |equivalence_cache| {
+            by_node(&pod, equivalence_cache.class(&pod, profile, snapshot), snapshot)
         });
 
         Some(report.unwrap_or_else(|why| for_all(&why)))
@@ -84,10 +84,17 @@ impl SchedulingExplainer {
                 continue;
             };
 
-            let SchedulerState { memo, snapshot, .. } = &mut *scheduler.lock();
+            let SchedulerState {
+                equivalence_cache,
+                snapshot,
+                ..
+            } = &mut *scheduler.lock();
 
             all.extend(
-                with_memo(pod, memo, |_| relocation.rejections(index, profile, snapshot)).unwrap_or_default(),
+                with_equivalence_cache(pod, equivalence_cache, |_| {
+                    relocation.rejections(index, profile, snapshot)
+                })
+                .unwrap_or_default(),
             );
         }
 

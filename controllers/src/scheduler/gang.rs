@@ -54,7 +54,7 @@ impl Scheduler {
 
                 state.hold(&pod, &decision);
                 tried.push((pod, decision, attempt));
-                state.memo.spent()
+                state.equivalence_cache.spent()
             };
 
             spent = spent.saturating_add(steps);

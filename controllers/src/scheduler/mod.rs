@@ -1,8 +1,11 @@
 //! Assigns a node to each pod that has none.
 //!
-//! The scheduling cycle, the snapshot and the queue are pure. This shell feeds them from caches,
+//! The scheduling cycle, the snapshot and the queue are pure. This module feeds them from caches,
 //! schedules one pod at a time and binds in the background: the snapshot counts a pod on its node at once,
 //! and no longer if the binding fails.
+//!
+//! A pod passes through `queue`, then `cycle`, which filters and scores the nodes of the `snapshot`, and then `execute`, which
+//! binds it or reports why it cannot run. `watches` fills the snapshot and the queue. Start at `Scheduler::schedule_all`.
 //!
 //! A panic while a node is selected or a pod is bound fails that attempt of that pod. After a panic that may have left the
 //! snapshot half updated, the scheduler starts again with empty caches. An object that does this twice is set aside.
@@ -104,7 +107,7 @@ struct SchedulerState {
     evicting: BTreeSet<String>,
     groups: groups::PodGroups,
     decisions: u64,
-    memo: EquivalenceCache,
+    equivalence_cache: EquivalenceCache,
     /// The snapshot has the ResourceClaims up to this position in the history of the server.
     claims_position: u64,
 }
@@ -151,30 +154,44 @@ pub fn run(
     cancel: CancellationToken,
 ) -> BoxFuture<'static, ()> {
     let client = Client::new(client_for(IDENTITY));
-    let lasting = (metrics, Quarantine::default());
-    let attempt = move |attempt| start(client.clone(), config.clone(), seed, lasting.clone(), attempt);
-    panics::restarting(COMPONENT, cancel, attempt).map(drop).boxed()
+
+    // The quarantine outlives each restart, so that it can count the panics of an object.
+    let quarantine = Quarantine::default();
+    let start_once = move |cancel| {
+        start(
+            client.clone(),
+            config.clone(),
+            seed,
+            metrics.clone(),
+            quarantine.clone(),
+            cancel,
+        )
+    };
+
+    panics::restarting(COMPONENT, cancel, start_once)
+        .map(drop)
+        .boxed()
 }
 
 fn start(
     client: Client,
     config: SchedulerConfig,
     seed: u64,
-    (metrics, quarantine): (ControllerMetrics, Quarantine),
+    metrics: ControllerMetrics,
+    quarantine: Quarantine,
     cancel: CancellationToken,
 ) -> BoxFuture<'static, ()> {
     let holder = lease::holder();
+    let mut profiles = Vec::new();
 
-    let profiles = config.profiles.into_iter().map(|profile| {
-        let style = EventApi::Series {
+    for profile in config.profiles {
+        let event_api = EventApi::Series {
             instance: format!("{}-{holder}", profile.name),
         };
 
-        let recorder = EventRecorder::start(client.clone(), &profile.name, style, cancel.clone());
-        (profile, recorder)
-    });
-
-    let profiles = profiles.collect();
+        let recorder = EventRecorder::start(client.clone(), &profile.name, event_api, cancel.clone());
+        profiles.push((profile, recorder));
+    }
 
     let mut state = SchedulerState {
         decisions: seed,
@@ -183,15 +200,16 @@ fn start(
 
     state.pending.backoff = config.backoff;
 
-    let lease = (!config.is_elected).then(|| {
-        tokio::spawn(lease::keep(
-            client.clone(),
-            "kube-scheduler",
-            None,
-            None,
-            cancel.clone(),
-        ))
-    });
+    // After an election, the caller renews the Lease.
+    let lease_task = if config.is_elected {
+        None
+    } else {
+        let term = None;
+        let uptime = None;
+        let renewals = lease::keep(client.clone(), "kube-scheduler", term, uptime, cancel.clone());
+
+        Some(tokio::spawn(renewals))
+    };
 
     let scheduler = Arc::new(Scheduler {
         profiles,
@@ -211,7 +229,10 @@ fn start(
     });
 
     let (mut tasks, synced) = watches::start(&scheduler, &config.pods, &client, &cancel);
-    tasks.extend(lease);
+
+    if let Some(lease_task) = lease_task {
+        tasks.push(lease_task);
+    }
 
     Box::pin(async move {
         tokio::select! {
@@ -253,13 +274,14 @@ impl Scheduler {
         let metadata = &change.latest().metadata;
         let mut state = self.lock();
 
-        let aside = change
+        // A pod that has caused panics is counted as if it were deleted.
+        let set_aside = change
             .new
             .filter(|new| !new.terminal() && self.quarantine.has(&new.metadata.uid));
 
         let change = CacheChange {
             old: change.old,
-            new: change.new.filter(|_| aside.is_none()),
+            new: if set_aside.is_some() { None } else { change.new },
         };
 
         let name = format_args!("{}/{}", metadata.namespace, metadata.name);
@@ -267,7 +289,7 @@ impl Scheduler {
         self.quarantine
             .blaming(&metadata.uid, name, || self.count_pod(&mut state, &change));
 
-        if let Some(pod) = aside {
+        if let Some(pod) = set_aside {
             state
                 .snapshot
                 .uncounted
@@ -289,73 +311,104 @@ impl Scheduler {
             "an injected fault"
         );
 
+        // A terminal pod needs no room.
+        let new = change.new.filter(|new| !new.terminal());
+
         if let Some(old) = change.old {
-            let uid = &old.metadata.uid;
+            self.release_old_pod(state, old, new, now);
+        }
 
-            if state.snapshot.uncounted.remove(uid).is_some() {
-                state.pending.on_event(ClusterEvent::NodeTaints, now);
+        if let Some(new) = new {
+            self.count_new_pod(state, change.old, new, now);
+        }
+    }
+
+    /// Gives up what the old state of a pod held and the new one does not.
+    fn release_old_pod(
+        &self,
+        state: &mut SchedulerState,
+        old: &Arc<Pod>,
+        new: Option<&Arc<Pod>>,
+        now: Timestamp,
+    ) {
+        let uid = &old.metadata.uid;
+
+        if state.snapshot.uncounted.remove(uid).is_some() {
+            state.pending.on_event(ClusterEvent::NodeTaints, now);
+        }
+
+        // A new list can replace a pod with its successor in one change.
+        let same_pod = new.filter(|new| new.metadata.uid == *uid);
+        let staying = same_pod.filter(|new| !new.metadata.deleting());
+
+        if staying.is_none() {
+            self.interrupt(state, uid, "pod does not exist any more");
+        }
+
+        let nominated_node = &old.status.nominated_node_name;
+
+        let keeps_node = staying.is_some_and(|new| {
+            new.status.nominated_node_name == *nominated_node || new.spec.node_name == *nominated_node
+        });
+
+        if !nominated_node.is_empty() && !keeps_node {
+            state.room_was_freed(nominated_node, now);
+        }
+
+        if same_pod.is_none() {
+            state.pending.remove(uid);
+            state.assumed.remove(uid);
+            state.snapshot.clear_nomination(old);
+            state.remove_placed(uid, now);
+
+            if let Some(group) = old.group() {
+                state.groups.remove(&group, old);
             }
+        }
+    }
 
-            let same = change
-                .new
-                .filter(|new| new.metadata.uid == *uid && !new.terminal());
+    /// Counts a pod on its node, or queues it if it has none.
+    fn count_new_pod(
+        &self,
+        state: &mut SchedulerState,
+        old: Option<&Arc<Pod>>,
+        new: &Arc<Pod>,
+        now: Timestamp,
+    ) {
+        let uid = &new.metadata.uid;
 
-            let staying = same.filter(|new| !new.metadata.deleting());
+        if let Some(group) = new.group() {
+            state.groups.add(group, new);
+            self.has_groups.notify_one();
+        }
 
-            if staying.is_none() {
-                self.interrupt(state, uid, "pod does not exist any more");
-            }
+        if !new.spec.node_name.is_empty() {
+            state.pending.remove(uid);
+            state.assumed.remove(uid);
+            state.snapshot.clear_nomination(new);
+            state.update_placed(new, now);
+            return;
+        }
 
-            let kept = &old.status.nominated_node_name;
+        // The snapshot already counts the pod, and its binding is under way.
+        if state.assumed.contains(uid) {
+            return;
+        }
 
-            let keeps =
-                |new: &Arc<Pod>| new.status.nominated_node_name == *kept || new.spec.node_name == *kept;
+        let is_nominated = |pod: &Arc<Pod>| !pod.status.nominated_node_name.is_empty();
 
-            if !kept.is_empty() && !staying.is_some_and(keeps) {
-                state.room_was_freed(kept, now);
-            }
-
-            if same.is_none() {
-                state.pending.remove(uid);
-                state.assumed.remove(uid);
-                state.snapshot.nominate(old, "");
-                state.remove_placed(uid, now);
-                old.group().inspect(|group| state.groups.remove(group, old));
+        if is_nominated(new) || old.is_some_and(is_nominated) {
+            if new.metadata.deleting() {
+                state.snapshot.clear_nomination(new);
+            } else {
+                state.snapshot.nominate(new, &new.status.nominated_node_name);
             }
         }
 
-        if let Some(new) = change.new.filter(|new| !new.terminal()) {
-            let uid = &new.metadata.uid;
-
-            if let Some(group) = new.group() {
-                state.groups.add(group, new);
-                self.has_groups.notify_one();
-            }
-
-            if !new.spec.node_name.is_empty() {
-                state.pending.remove(uid);
-                state.assumed.remove(uid);
-                state.snapshot.nominate(new, "");
-                state.update_placed(new, now);
-            } else if !state.assumed.contains(uid) {
-                let nominated = |pod: &Arc<Pod>| !pod.status.nominated_node_name.is_empty();
-
-                if nominated(new) || change.old.is_some_and(nominated) {
-                    let node = if new.metadata.deleting() {
-                        ""
-                    } else {
-                        new.status.nominated_node_name.as_str()
-                    };
-
-                    state.snapshot.nominate(new, node);
-                }
-
-                if self.is_schedulable(new) {
-                    state.pending.put(Arc::clone(new), now);
-                } else {
-                    state.pending.remove(uid);
-                }
-            }
+        if self.is_schedulable(new) {
+            state.pending.put(Arc::clone(new), now);
+        } else {
+            state.pending.remove(uid);
         }
     }
 
@@ -363,13 +416,19 @@ impl Scheduler {
         let now = controller_runtime::clock::now();
         let metadata = &change.latest().metadata;
         let mut state = self.lock();
-        let new = change.new.filter(|_| !self.quarantine.has(&metadata.uid));
+
+        // A node that has caused panics is counted as if it were deleted.
+        let new = match change.new {
+            Some(node) if !self.quarantine.has(&metadata.uid) => Some(node),
+            _ => None,
+        };
 
         self.quarantine.blaming(&metadata.uid, &metadata.name, || {
             let Some(new) = new else {
                 state.snapshot.remove_node(&metadata.name);
                 self.claims_changed.send_replace(());
-                return state.pending.on_event(ClusterEvent::NodeRemoved, now);
+                state.pending.on_event(ClusterEvent::NodeRemoved, now);
+                return;
             };
 
             state.snapshot.put_node(Arc::clone(new));
@@ -396,24 +455,26 @@ impl Scheduler {
 
     async fn schedule_all(self: &Arc<Self>) {
         loop {
-            match self.next() {
-                Some((pod, attempt)) => {
-                    if let Some(group) = pod.group() {
-                        Box::pin(self.schedule_group(group, (pod, attempt))).await;
-                        continue;
-                    }
+            let Some((pod, attempt)) = self.next() else {
+                self.wait().await;
+                continue;
+            };
 
-                    let advice = self.advice(&pod, &attempt).await;
+            if let Some(group) = pod.group() {
+                Box::pin(self.schedule_group(group, (pod, attempt))).await;
+                continue;
+            }
 
-                    if let Some(decision) = self.decide(&pod, &attempt, advice) {
-                        self.execute(pod, decision, attempt).await;
-                    }
+            let advice = self.advice(&pod, &attempt).await;
 
-                    if self.lock().memo.spent() > UNINTERRUPTED_STEPS_MAX {
-                        tokio::task::yield_now().await;
-                    }
-                }
-                None => self.wait().await,
+            if let Some(decision) = self.decide(&pod, &attempt, advice) {
+                self.execute(pod, decision, attempt).await;
+            }
+
+            let steps = self.lock().equivalence_cache.spent();
+
+            if steps > UNINTERRUPTED_STEPS_MAX {
+                tokio::task::yield_now().await;
             }
         }
     }
@@ -436,24 +497,24 @@ impl Scheduler {
     fn attempt(&self, state: &mut SchedulerState, pod: Arc<Pod>) -> Option<(Arc<Pod>, AttemptContext)> {
         let (queued, attempts) = state.pending.history(&pod.metadata.uid)?;
 
+        // A linear congruential generator, so that a seed repeats the choices. Only its high bits are random enough.
         state.decisions = state
             .decisions
             .wrapping_mul(6_364_136_223_846_793_005)
             .wrapping_add(1);
 
         let tie = usize::try_from(state.decisions >> 33).expect("31 bits fit");
-        let profile = Arc::clone(&self.profile(&pod).expect("only pods with a profile are queued").0);
+        let (profile, _) = self.profile(&pod).expect("only pods with a profile are queued");
 
-        Some((
-            pod,
-            AttemptContext {
-                began: Instant::now(),
-                queued,
-                attempts,
-                profile,
-                tie,
-            },
-        ))
+        let attempt = AttemptContext {
+            profile: Arc::clone(profile),
+            tie,
+            began: Instant::now(),
+            queued,
+            attempts,
+        };
+
+        Some((pod, attempt))
     }
 
     /// Asks the extenders that are interested in the pod. Returns `None` if none is.
@@ -472,22 +533,24 @@ impl Scheduler {
             return Ok(None);
         }
 
-        let survey = {
-            let SchedulerState { memo, snapshot, .. } = &mut *self.lock();
+        // The lock is released before the extenders are called.
+        let candidates = {
+            let SchedulerState {
+                equivalence_cache,
+                snapshot,
+                ..
+            } = &mut *self.lock();
 
-            with_memo(pod, memo, |memo| {
-                survey(
-                    pod,
-                    memo.class(pod, &attempt.profile, snapshot),
-                    snapshot,
-                    attempt.tie,
-                )
+            with_equivalence_cache(pod, equivalence_cache, |cache| {
+                let class = cache.class(pod, &attempt.profile, snapshot);
+                survey(pod, class, snapshot, attempt.tie)
             })?
         };
 
-        contained(pod, extender::advise(&extenders, &self.client, pod, survey))
-            .await?
-            .map(Some)
+        let requests = extender::advise(&extenders, &self.client, pod, candidates);
+        let answer = contained(pod, requests).await?;
+
+        answer.map(Some)
     }
 
     /// Decides where the pod goes. Returns `None` if it was deleted or bound since it was taken from the queue.
@@ -514,28 +577,25 @@ impl Scheduler {
         attempt: &AttemptContext,
         advice: Result<Option<ExtenderResults>, String>,
     ) -> Option<ScheduleResult> {
+        // A pod that was deleted or bound meanwhile has no history.
         state.pending.history(&pod.metadata.uid)?;
 
         let SchedulerState {
-            memo,
+            equivalence_cache,
             snapshot,
             pending,
             ..
         } = state;
 
-        let decision = advice.and_then(|advice| {
-            with_memo(pod, memo, |memo| {
-                schedule(
-                    pod,
-                    memo.class(pod, &attempt.profile, snapshot),
-                    snapshot,
-                    advice.as_ref(),
-                    attempt.tie,
-                )
-            })
-        });
+        let decision = match advice {
+            Ok(advice) => with_equivalence_cache(pod, equivalence_cache, |cache| {
+                let class = cache.class(pod, &attempt.profile, snapshot);
+                schedule(pod, class, snapshot, advice.as_ref(), attempt.tie)
+            }),
+            Err(message) => Err(message),
+        };
 
-        pending.charge(pod, memo.spent());
+        pending.charge(pod, equivalence_cache.spent());
         self.metrics.scheduling().decided(attempt.began.elapsed());
         Some(decision.unwrap_or_else(ScheduleResult::Failed))
     }
@@ -543,17 +603,17 @@ impl Scheduler {
     async fn wait(&self) {
         let wake_at = self.lock().pending.wake_at();
 
-        match wake_at {
-            Some(at) => {
-                let pause = Duration::try_from(at.duration_since(controller_runtime::clock::now()))
-                    .unwrap_or_default();
+        let Some(wake_at) = wake_at else {
+            self.changed.notified().await;
+            return;
+        };
 
-                tokio::select! {
-                    () = self.changed.notified() => {}
-                    () = tokio::time::sleep(pause) => {}
-                }
-            }
-            None => self.changed.notified().await,
+        let now = controller_runtime::clock::now();
+        let pause = Duration::try_from(wake_at.duration_since(now)).unwrap_or_default();
+
+        tokio::select! {
+            () = self.changed.notified() => {}
+            () = tokio::time::sleep(pause) => {}
         }
     }
 
@@ -572,20 +632,22 @@ impl SchedulerState {
 
     /// Counts the new state of a pod that has a node. A pod that has shrunk leaves room for others.
     fn update_placed(&mut self, pod: &Arc<Pod>, now: Timestamp) {
-        let request =
-            |snapshot: &SchedulerSnapshot| snapshot.placed(&pod.metadata.uid).map(|one| one.request.clone());
+        let uid = &pod.metadata.uid;
+        let request_before = self.snapshot.placed(uid).map(|placed| placed.request.clone());
 
-        let before = request(&self.snapshot);
+        let has_changed = self.snapshot.place(Arc::clone(pod), &pod.spec.node_name);
 
-        if self.snapshot.place(Arc::clone(pod), &pod.spec.node_name) {
-            self.pending.on_event(ClusterEvent::PodPlaced, now);
+        if !has_changed {
+            return;
+        }
 
-            if request(&self.snapshot)
-                .zip(before)
-                .is_some_and(|(after, before)| after.is_below(&before))
-            {
-                self.room_was_freed(&pod.spec.node_name, now);
-            }
+        self.pending.on_event(ClusterEvent::PodPlaced, now);
+
+        if let Some(before) = request_before
+            && let Some(placed) = self.snapshot.placed(uid)
+            && placed.request.is_below(&before)
+        {
+            self.room_was_freed(&pod.spec.node_name, now);
         }
     }
 
@@ -596,27 +658,21 @@ impl SchedulerState {
 
     /// An error if the pod should no longer wait for its volumes and devices.
     fn check_preparing(&self, pod: &Pod) -> Result<(), String> {
-        let interrupted = self.preparing.get(&pod.metadata.uid).copied().flatten();
-        interrupted.map_or(Ok(()), |reason| Err(reason.to_owned()))
+        match self.preparing.get(&pod.metadata.uid) {
+            Some(Some(reason)) => Err((*reason).to_owned()),
+            _ => Ok(()),
+        }
     }
 
     /// Counts a pod on its node, with its volumes and devices.
-    fn place(
-        &mut self,
-        pod: &Arc<Pod>,
-        NodeAssignment {
-            node,
-            volumes,
-            devices,
-        }: &NodeAssignment,
-    ) {
-        self.snapshot.nominate(pod, "");
-        self.snapshot.place(Arc::clone(pod), node);
-        self.snapshot.storage.reserve(volumes);
+    fn place(&mut self, pod: &Arc<Pod>, assignment: &NodeAssignment) {
+        self.snapshot.clear_nomination(pod);
+        self.snapshot.place(Arc::clone(pod), &assignment.node);
+        self.snapshot.storage.reserve(&assignment.volumes);
 
-        devices
-            .iter()
-            .for_each(|reservation| reservation.hold(&mut self.snapshot.devices));
+        for reservation in &assignment.devices {
+            reservation.hold(&mut self.snapshot.devices);
+        }
     }
 
     /// Acts on a decision before the server knows about it.
@@ -626,7 +682,7 @@ impl SchedulerState {
                 self.place(pod, assignment);
                 self.assumed.insert(pod.metadata.uid.clone());
 
-                if !(assignment.volumes.is_empty() && assignment.devices.is_empty()) {
+                if !assignment.volumes.is_empty() || !assignment.devices.is_empty() {
                     self.preparing.insert(pod.metadata.uid.clone(), None);
                 }
 
@@ -641,7 +697,7 @@ impl SchedulerState {
                         self.snapshot.nominate(pod, &victims.node);
                         self.evicting.insert(pod.metadata.uid.clone());
                     }
-                    PreemptionResult::NotHelpful(_) => self.snapshot.nominate(pod, ""),
+                    PreemptionResult::NotHelpful(_) => self.snapshot.clear_nomination(pod),
                     PreemptionResult::NotEligible(_) => {}
                 }
 
@@ -657,18 +713,20 @@ impl SchedulerState {
     }
 }
 
-/// Runs a computation for a pod that changes nothing except the memo, which is emptied after a panic.
-fn with_memo<T>(
+/// Runs a computation for a pod that changes nothing except the equivalence cache, which is emptied after a panic.
+fn with_equivalence_cache<T>(
     pod: &Pod,
-    memo: &mut EquivalenceCache,
+    equivalence_cache: &mut EquivalenceCache,
     work: impl FnOnce(&mut EquivalenceCache) -> T,
 ) -> Result<T, String> {
-    let result = panics::contain(COMPONENT, pod.metadata.key(), || work(memo));
+    let result = panics::contain(COMPONENT, pod.metadata.key(), || work(equivalence_cache));
 
-    result.ok_or_else(|| {
-        *memo = EquivalenceCache::default();
-        PANICKED.to_owned()
-    })
+    let Some(result) = result else {
+        *equivalence_cache = EquivalenceCache::default();
+        return Err(PANICKED.to_owned());
+    };
+
+    Ok(result)
 }
 
 /// Turns a panic in the requests for a pod into a failure of its attempt.
@@ -684,26 +742,26 @@ fn events_of(old: Option<&Node>, new: &Node) -> Vec<ClusterEvent> {
         return vec![ClusterEvent::NodeAdded];
     };
 
-    let mut list = Vec::new();
+    let mut events = Vec::new();
 
     if old.metadata.labels != new.metadata.labels {
-        list.push(ClusterEvent::NodeLabels);
+        events.push(ClusterEvent::NodeLabels);
     }
 
     if old.spec.taints != new.spec.taints || old.spec.unschedulable != new.spec.unschedulable {
-        list.push(ClusterEvent::NodeTaints);
+        events.push(ClusterEvent::NodeTaints);
     }
 
-    let [space_before, space] =
-        [old, new].map(|node| node.metadata.annotations.get(api_objects::datasets::SPACE));
+    let old_space = old.metadata.annotations.get(api_objects::datasets::SPACE);
+    let new_space = new.metadata.annotations.get(api_objects::datasets::SPACE);
 
-    if old.status.allocatable != new.status.allocatable || space_before != space {
-        list.push(ClusterEvent::NodeCapacity);
+    if old.status.allocatable != new.status.allocatable || old_space != new_space {
+        events.push(ClusterEvent::NodeCapacity);
     }
 
     if old.status.declared_features != new.status.declared_features {
-        list.push(ClusterEvent::NodeFeatures);
+        events.push(ClusterEvent::NodeFeatures);
     }
 
-    list
+    events
 }

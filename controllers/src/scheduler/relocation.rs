@@ -29,9 +29,10 @@ impl PodRelocation {
         let pod = successor(&self.pods[index]);
 
         // The counts of this class describe a cluster that does not exist yet, so no cycle may reuse them.
-        let mut memo = EquivalenceCache::default();
+        let mut equivalence_cache = EquivalenceCache::default();
 
-        let Ok(mut attempt) = SchedulingAttempt::new(&pod, memo.class(&pod, profile, snapshot), snapshot)
+        let Ok(mut attempt) =
+            SchedulingAttempt::new(&pod, equivalence_cache.class(&pod, profile, snapshot), snapshot)
         else {
             return BTreeMap::new();
         };

@@ -197,6 +197,12 @@ impl SchedulerSnapshot {
             .flat_map(|(_, state)| &state.nominated)
     }
 
+    /// Stops keeping a node for a pod.
+    pub(crate) fn clear_nomination(&mut self, pod: &Arc<Pod>) {
+        let no_node = "";
+        self.nominate(pod, no_node);
+    }
+
     /// Keeps a node for a waiting pod. An empty name ends that.
     pub(crate) fn nominate(&mut self, pod: &Arc<Pod>, node: &str) {
         let uid = &pod.metadata.uid;

@@ -81,14 +81,14 @@ fn result(pod: &Pod, snapshot: &SchedulerSnapshot) -> String {
 }
 
 fn result_with(
-    memo: &mut EquivalenceCache,
+    equivalence_cache: &mut EquivalenceCache,
     profile: &Arc<SchedulerProfile>,
     pod: &Pod,
     snapshot: &SchedulerSnapshot,
 ) -> String {
     match schedule(
         pod,
-        memo.class(&Arc::new(pod.clone()), profile, snapshot),
+        equivalence_cache.class(&Arc::new(pod.clone()), profile, snapshot),
         snapshot,
         None,
         0,
@@ -113,14 +113,14 @@ fn result_with(
 
 /// The weighted scores of all nodes, by their names.
 fn scores_with(
-    memo: &mut EquivalenceCache,
+    equivalence_cache: &mut EquivalenceCache,
     profile: &Arc<SchedulerProfile>,
     pod: &Arc<Pod>,
     snapshot: &SchedulerSnapshot,
 ) -> Vec<i64> {
     let nodes: Vec<_> = snapshot.nodes().collect();
 
-    SchedulingAttempt::new(pod, memo.class(pod, profile, snapshot), snapshot)
+    SchedulingAttempt::new(pod, equivalence_cache.class(pod, profile, snapshot), snapshot)
         .unwrap()
         .score(&nodes)
 }

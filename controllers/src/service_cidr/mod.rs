@@ -35,7 +35,7 @@ struct ServiceCidrController {
     addresses: Cache<MetadataOnly>,
 }
 
-pub(crate) fn start(starter: &mut ControllerContext<'_>) {
+pub(crate) fn start(context: &mut ControllerContext<'_>) {
     let queue = WorkQueue::new();
     let ranges = Cache::<ServiceCidr>::new();
     let addresses = Cache::<MetadataOnly>::new();
@@ -58,18 +58,18 @@ pub(crate) fn start(starter: &mut ControllerContext<'_>) {
         }
     });
 
-    starter.follow(&ranges, WatchSource::all(&resources::SERVICE_CIDRS));
-    starter.follow(&addresses, WatchSource::metadata(&resources::IP_ADDRESSES));
-    let client = starter.client("service-cidrs-controller");
+    context.follow(&ranges, WatchSource::all(&resources::SERVICE_CIDRS));
+    context.follow(&addresses, WatchSource::metadata(&resources::IP_ADDRESSES));
+    let client = context.client("service-cidrs-controller");
 
     let controller = Arc::new(ServiceCidrController {
-        recorder: starter.recorder(&client, "service-cidr-controller"),
+        recorder: context.recorder(&client, "service-cidr-controller"),
         client,
         ranges: ranges.clone(),
         addresses: addresses.clone(),
     });
 
-    starter.work(controller, queue, 1, vec![ranges.synced(), addresses.synced()]);
+    context.work(controller, queue, 1, vec![ranges.synced(), addresses.synced()]);
 }
 
 fn add_deleting(queue: &WorkQueue, ranges: &Cache<ServiceCidr>) {

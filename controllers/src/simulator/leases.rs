@@ -29,7 +29,7 @@ struct SimulatedLeaseController {
     began: Instant,
 }
 
-pub(super) fn start(starter: &mut ControllerContext<'_>, nodes: &Cache<Node>) {
+pub(super) fn start(context: &mut ControllerContext<'_>, nodes: &Cache<Node>) {
     let queue = WorkQueue::with_retry_max(Duration::from_secs(5));
     let leases = Cache::<Lease>::new();
     let due = queue.clone();
@@ -48,17 +48,17 @@ pub(super) fn start(starter: &mut ControllerContext<'_>, nodes: &Cache<Node>) {
         }
     });
 
-    starter.follow(&leases, WatchSource::all(&resources::LEASES).namespace(NAMESPACE));
+    context.follow(&leases, WatchSource::all(&resources::LEASES).namespace(NAMESPACE));
     let ready = vec![nodes.synced(), leases.synced()];
 
     let renewer = SimulatedLeaseController {
-        client: starter.reader.clone(),
+        client: context.reader.clone(),
         nodes: nodes.clone(),
         leases,
         began: Instant::now(),
     };
 
-    starter.work(Arc::new(renewer), queue, WORKERS, ready);
+    context.work(Arc::new(renewer), queue, WORKERS, ready);
 }
 
 impl Reconcile for SimulatedLeaseController {

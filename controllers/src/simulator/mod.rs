@@ -33,7 +33,7 @@ const WORKERS: usize = 16;
 pub fn run(client: kube::Client, cancel: CancellationToken) -> BoxFuture<'static, ()> {
     let client = Client::new(client);
 
-    let mut starter = ControllerContext {
+    let mut context = ControllerContext {
         reader: client.clone(),
         client_for: Box::new(move |_: &str| client.clone()),
         cancel,
@@ -44,10 +44,10 @@ pub fn run(client: kube::Client, cancel: CancellationToken) -> BoxFuture<'static
     };
 
     let nodes = Cache::new();
-    node::start(&mut starter, &nodes);
-    leases::start(&mut starter, &nodes);
-    pod::start(&mut starter, &nodes);
-    volumes::start(&mut starter);
-    starter.follow(&nodes, WatchSource::all(&resources::NODES));
-    crate::wait(starter.tasks)
+    node::start(&mut context, &nodes);
+    leases::start(&mut context, &nodes);
+    pod::start(&mut context, &nodes);
+    volumes::start(&mut context);
+    context.follow(&nodes, WatchSource::all(&resources::NODES));
+    crate::wait(context.tasks)
 }

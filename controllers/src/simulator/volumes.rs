@@ -58,11 +58,11 @@ pub(super) async fn create_class(client: &Client) -> Result<(), kube::Error> {
         .map(drop)
 }
 
-pub(super) fn start(starter: &mut ControllerContext<'_>) {
+pub(super) fn start(context: &mut ControllerContext<'_>) {
     let queue = WorkQueue::new();
 
     let provisioner = SimulatedProvisioner {
-        client: starter.reader.clone(),
+        client: context.reader.clone(),
         claims: Cache::new(),
         volumes: Cache::new(),
     };
@@ -82,11 +82,11 @@ pub(super) fn start(starter: &mut ControllerContext<'_>) {
             }
         });
 
-        starter.follow(cache, WatchSource::all(resource));
+        context.follow(cache, WatchSource::all(resource));
     }
 
     let ready = vec![provisioner.claims.synced(), provisioner.volumes.synced()];
-    starter.work(Arc::new(provisioner), queue, WORKERS, ready);
+    context.work(Arc::new(provisioner), queue, WORKERS, ready);
 }
 
 impl Reconcile for SimulatedProvisioner {

@@ -48,7 +48,7 @@ struct StatefulSetController {
 }
 
 pub(crate) fn start(
-    starter: &mut ControllerContext<'_>,
+    context: &mut ControllerContext<'_>,
     pods: &Cache<Pod>,
     claims: &Cache<CachedClaim>,
     revisions: &Cache<ControllerRevision>,
@@ -90,8 +90,8 @@ pub(crate) fn start(
     });
 
     history::queue_on_loss(revisions, "StatefulSet", queue.clone());
-    let client = starter.client(NAME);
-    let recorder = starter.recorder(&client, NAME);
+    let client = context.client(NAME);
+    let recorder = context.recorder(&client, NAME);
 
     let controller = Arc::new(StatefulSetController {
         history: ControllerHistory {
@@ -109,8 +109,8 @@ pub(crate) fn start(
     });
 
     let ready = vec![sets.synced(), pods.synced(), claims.synced(), revisions.synced()];
-    starter.work(controller, queue, WORKERS, ready);
-    starter.follow(&sets, WatchSource::all(&resources::STATEFUL_SETS));
+    context.work(controller, queue, WORKERS, ready);
+    context.follow(&sets, WatchSource::all(&resources::STATEFUL_SETS));
 }
 
 impl Reconcile for StatefulSetController {

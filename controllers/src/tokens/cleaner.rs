@@ -27,18 +27,18 @@ struct LegacyTokenCleaner {
     caches: TokenCaches,
 }
 
-pub(super) fn start(starter: &mut ControllerContext<'_>, caches: &TokenCaches) {
-    let client = starter.client("legacy-service-account-token-cleaner");
+pub(super) fn start(context: &mut ControllerContext<'_>, caches: &TokenCaches) {
+    let client = context.client("legacy-service-account-token-cleaner");
 
     let cleaner = LegacyTokenCleaner {
         client,
-        reader: starter.reader.clone(),
+        reader: context.reader.clone(),
         caches: caches.clone(),
     };
 
-    let cancel = starter.cancel.clone();
+    let cancel = context.cancel.clone();
 
-    starter.spawn(Box::pin(async move {
+    context.spawn(Box::pin(async move {
         cancel
             .run_until_cancelled(controller_runtime::panics::retrying("token-cleaner", || {
                 cleaner.run()

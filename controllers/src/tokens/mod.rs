@@ -63,7 +63,7 @@ struct TokenController {
     root_ca: String,
 }
 
-pub(crate) fn start(starter: &mut ControllerContext<'_>, signer: Arc<dyn TokenGenerator>, root_ca: String) {
+pub(crate) fn start(context: &mut ControllerContext<'_>, signer: Arc<dyn TokenGenerator>, root_ca: String) {
     let queue = WorkQueue::new();
     let caches = TokenCaches::default();
     let deleted = Arc::<DeletedSecrets>::default();
@@ -91,17 +91,17 @@ pub(crate) fn start(starter: &mut ControllerContext<'_>, signer: Arc<dyn TokenGe
         secrets.for_each(|secret| touched.add(secret.metadata().key()));
     });
 
-    cleaner::start(starter, &caches);
+    cleaner::start(context, &caches);
 
     let controller = Arc::new(TokenController {
         deleted,
-        client: starter.reader.clone(),
+        client: context.reader.clone(),
         caches: caches.clone(),
         signer,
         root_ca,
     });
 
-    starter.work(
+    context.work(
         controller,
         queue,
         WORKERS,
@@ -110,12 +110,12 @@ pub(crate) fn start(starter: &mut ControllerContext<'_>, signer: Arc<dyn TokenGe
 
     let selector = format!("type={}", plan::TYPE);
 
-    starter.follow(
+    context.follow(
         &caches.secrets,
         WatchSource::all(&resources::SECRETS).fields(&selector),
     );
 
-    starter.follow(&caches.accounts, WatchSource::all(&resources::SERVICE_ACCOUNTS));
+    context.follow(&caches.accounts, WatchSource::all(&resources::SERVICE_ACCOUNTS));
 }
 
 impl Reconcile for TokenController {

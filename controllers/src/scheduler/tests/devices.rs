@@ -164,8 +164,11 @@ fn the_free_devices_of_an_extended_resource_count_for_the_score() {
     );
 
     let mut snapshot = cluster();
-    let mut memo = EquivalenceCache::default();
-    assert_eq!(scores_with(&mut memo, &profile, &waiting, &snapshot), [50, 75]);
+    let mut equivalence_cache = EquivalenceCache::default();
+    assert_eq!(
+        scores_with(&mut equivalence_cache, &profile, &waiting, &snapshot),
+        [50, 75]
+    );
     let results = ["d0", "d1"].map(|device| json!({ "driver": "x.io", "pool": "b1", "device": device }));
 
     set_claim(
@@ -173,7 +176,10 @@ fn the_free_devices_of_an_extended_resource_count_for_the_score() {
         json!({ "status": { "allocation": { "devices": { "results": results } } } }),
     );
 
-    assert_eq!(scores_with(&mut memo, &profile, &waiting, &snapshot), [50, 25]);
+    assert_eq!(
+        scores_with(&mut equivalence_cache, &profile, &waiting, &snapshot),
+        [50, 25]
+    );
 }
 
 #[test]

@@ -49,21 +49,21 @@ fn a_pod_that_needs_too_many_steps_is_refused_and_says_why() {
         ]
     };
 
-    let mut memo = EquivalenceCache::default();
+    let mut equivalence_cache = EquivalenceCache::default();
     let profile = Arc::default();
 
     for (large, usual) in specs(2000).into_iter().zip(specs(20)) {
-        let message = result_with(&mut memo, &profile, &pod("w", large), &snapshot);
+        let message = result_with(&mut equivalence_cache, &profile, &pod("w", large), &snapshot);
 
         assert!(
             message.starts_with("the pod needs more than 10150000 steps"),
             "{message}"
         );
 
-        let chosen = result_with(&mut memo, &profile, &pod("w", usual), &snapshot);
+        let chosen = result_with(&mut equivalence_cache, &profile, &pod("w", usual), &snapshot);
 
         assert!(
-            snapshot.node(&chosen).is_some() && memo.spent() < 1_000_000,
+            snapshot.node(&chosen).is_some() && equivalence_cache.spent() < 1_000_000,
             "{chosen}"
         );
     }
@@ -105,19 +105,24 @@ fn thousands_of_terms_of_a_bound_pod_cost_other_pods_nothing_and_still_hold() {
         ),
     ] {
         let mut snapshot = SchedulerSnapshot::default();
-        let mut memo = EquivalenceCache::default();
+        let mut equivalence_cache = EquivalenceCache::default();
         let first = terms[0].clone();
         snapshot.put_node(node("a1", json!({})));
         snapshot.place(pod("x", avoiding(terms)), "a1");
 
         let mut choose = |snapshot: &SchedulerSnapshot| {
-            result_with(&mut memo, &Arc::default(), &pod(name, json!({})), snapshot)
+            result_with(
+                &mut equivalence_cache,
+                &Arc::default(),
+                &pod(name, json!({})),
+                snapshot,
+            )
         };
 
         assert_eq!(choose(&snapshot) == "a1", fits, "{first} {name}");
         snapshot.unplace("x");
         assert_eq!(choose(&snapshot), "a1");
-        assert!(memo.spent() < 10);
+        assert!(equivalence_cache.spent() < 10);
     }
 }
 

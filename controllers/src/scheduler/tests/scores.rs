@@ -109,7 +109,7 @@ fn a_pod_that_evens_out_a_node_scores_higher_there() {
 fn an_image_counts_by_its_size_and_by_the_nodes_that_have_it() {
     let with_image = json!({ "status": { "images": [{ "names": ["web:latest"], "sizeBytes": 500 << 20 }] } });
     let mut snapshot = cluster(&[]);
-    let mut memo = EquivalenceCache::default();
+    let mut equivalence_cache = EquivalenceCache::default();
     let profile = Arc::new(only(SchedulerPlugin::ImageLocality));
     snapshot.put_node(node("a1", with_image.clone()));
     let other = |volumes: Value| json!({ "containers": [{ "image": "web:2" }], "volumes": volumes });
@@ -120,7 +120,7 @@ fn an_image_counts_by_its_size_and_by_the_nodes_that_have_it() {
         (other(json!([{ "image": { "reference": "web" } }])), [23, 0]),
     ] {
         assert_eq!(
-            scores_with(&mut memo, &profile, &pod("w", spec), &snapshot),
+            scores_with(&mut equivalence_cache, &profile, &pod("w", spec), &snapshot),
             expected
         );
     }

@@ -44,7 +44,7 @@ proptest! {
     #[test]
     fn remembered_results_follow_every_change(steps in prop::collection::vec((0..16, 0..8_usize, 0..4_usize), 60)) {
         let mut snapshot = SchedulerSnapshot::default();
-        let mut memo = EquivalenceCache::default();
+        let mut equivalence_cache = EquivalenceCache::default();
         let profile = Arc::default();
         NODES.iter().for_each(|name| snapshot.put_node(node(name, json!({}))));
 
@@ -52,12 +52,12 @@ proptest! {
             let pod = of_class(class, number);
             let name = NODES[number];
             snapshot.unplace(&pod.metadata.uid);
-            let shared = result_with(&mut memo, &profile, &pod, &snapshot);
+            let shared = result_with(&mut equivalence_cache, &profile, &pod, &snapshot);
             prop_assert_eq!(&shared, &result(&pod, &snapshot));
 
             // The numbers of the domains outlive the classes.
             let nodes: Vec<_> = snapshot.nodes().skip(number).collect();
-            let incoming = &memo.class(&pod, &profile, &snapshot).incoming;
+            let incoming = &equivalence_cache.class(&pod, &profile, &snapshot).incoming;
 
             for spread in [true, false].into_iter().flat_map(|hard| super::super::spread::TopologySpread::all(incoming, &snapshot, hard)) {
                 let found: Vec<_> = nodes.iter().map(|(node, _)| spread.domain(node)).zip(spread.counts_near(&snapshot, &nodes)).collect();
@@ -119,7 +119,7 @@ fn a_sample_covers_all_zones_and_the_search_reaches_every_node() {
 #[test]
 fn the_endpoints_of_a_service_are_spread() {
     let mut snapshot = SchedulerSnapshot::default();
-    let mut memo = EquivalenceCache::default();
+    let mut equivalence_cache = EquivalenceCache::default();
     let profile = Arc::default();
 
     for (name, other) in [("a1", "w1"), ("a2", "x1")] {
@@ -128,7 +128,7 @@ fn the_endpoints_of_a_service_are_spread() {
     }
 
     assert_eq!(
-        result_with(&mut memo, &profile, &pod("w2", json!({})), &snapshot),
+        result_with(&mut equivalence_cache, &profile, &pod("w2", json!({})), &snapshot),
         "a1"
     );
 
@@ -138,7 +138,7 @@ fn the_endpoints_of_a_service_are_spread() {
     );
 
     assert_eq!(
-        result_with(&mut memo, &profile, &pod("w2", json!({})), &snapshot),
+        result_with(&mut equivalence_cache, &profile, &pod("w2", json!({})), &snapshot),
         "a2"
     );
 }

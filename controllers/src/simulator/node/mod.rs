@@ -17,7 +17,7 @@ struct SimulatedNodeController {
     nodes: Cache<Node>,
 }
 
-pub(super) fn start(starter: &mut ControllerContext<'_>, nodes: &Cache<Node>) {
+pub(super) fn start(context: &mut ControllerContext<'_>, nodes: &Cache<Node>) {
     let queue = WorkQueue::new();
     let due = queue.clone();
 
@@ -28,11 +28,11 @@ pub(super) fn start(starter: &mut ControllerContext<'_>, nodes: &Cache<Node>) {
     });
 
     let reporter = SimulatedNodeController {
-        client: starter.reader.clone(),
+        client: context.reader.clone(),
         nodes: nodes.clone(),
     };
 
-    starter.work(Arc::new(reporter), queue, WORKERS, vec![nodes.synced()]);
+    context.work(Arc::new(reporter), queue, WORKERS, vec![nodes.synced()]);
 }
 
 impl Reconcile for SimulatedNodeController {

@@ -32,7 +32,7 @@ struct SimulatedPodController {
     addresses: Mutex<PodAddressAllocator>,
 }
 
-pub(super) fn start(starter: &mut ControllerContext<'_>, nodes: &Cache<Node>) {
+pub(super) fn start(context: &mut ControllerContext<'_>, nodes: &Cache<Node>) {
     let queue = WorkQueue::with_retry_max(Duration::from_secs(5));
     let pods = Cache::<Pod>::new();
     let due = queue.clone();
@@ -49,7 +49,7 @@ pub(super) fn start(starter: &mut ControllerContext<'_>, nodes: &Cache<Node>) {
         }
     });
 
-    starter.follow(
+    context.follow(
         &pods,
         WatchSource::all(&resources::PODS)
             .fields("spec.nodeName!=")
@@ -59,13 +59,13 @@ pub(super) fn start(starter: &mut ControllerContext<'_>, nodes: &Cache<Node>) {
     let ready = vec![nodes.synced(), pods.synced()];
 
     let runner = SimulatedPodController {
-        client: starter.reader.clone(),
+        client: context.reader.clone(),
         nodes: nodes.clone(),
         pods,
         addresses: Mutex::default(),
     };
 
-    starter.work(Arc::new(runner), queue, WORKERS, ready);
+    context.work(Arc::new(runner), queue, WORKERS, ready);
 }
 
 impl Reconcile for SimulatedPodController {
