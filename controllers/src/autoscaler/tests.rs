@@ -7,6 +7,7 @@ use super::limits::ScalingHistory;
 use super::metrics::MetricQuery;
 use super::proposal::{ReplicaProposal, ScalingTolerance, propose};
 use super::view::{AutoscalerSpec, Pod, PodMetrics, ResourceMetricSource};
+use crate::described::{self, Described};
 
 const TOLERANCE: ScalingTolerance = ScalingTolerance { up: 0.1, down: 0.1 };
 
@@ -14,14 +15,15 @@ fn at(second: i64) -> Timestamp {
     Timestamp::from_second(second).unwrap()
 }
 
-/// Each pod is its CPU usage in thousandths; it requests 100. `?` has no metrics, `!` is not ready. The result is the
+/// Each pod is its CPU usage in thousandths; it requests 100. An `unmeasured` pod has no metrics. The result is the
 /// number of replicas and the utilization.
 fn check(pods: &str, percent: i64, expect: (i32, i64)) {
     let mut all = Vec::<Pod>::new();
     let mut usage = Vec::<PodMetrics>::new();
 
-    for (index, text) in pods.split(' ').enumerate() {
-        let ready = if text.ends_with('!') { "False" } else { "True" };
+    for (index, text) in described::each(pods).enumerate() {
+        let pod = Described::new(text, &["unready"]);
+        let ready = if pod.is("unready") { "False" } else { "True" };
 
         all.push(from(json!({
             "metadata": { "name": index.to_string() },
@@ -33,12 +35,12 @@ fn check(pods: &str, percent: i64, expect: (i32, i64)) {
             },
         })));
 
-        if text != "?" {
+        if pod.name != "unmeasured" {
             usage.push(from(json!({
                 "metadata": { "name": index.to_string() },
                 "timestamp": "1970-01-01T01:00:00Z",
                 "window": "30s",
-                "containers": [{ "name": "c", "usage": { "cpu": format!("{}m", text.trim_end_matches('!')) } }],
+                "containers": [{ "name": "c", "usage": { "cpu": format!("{}m", pod.name) } }],
             })));
         }
     }
@@ -64,25 +66,25 @@ fn from<T: serde::de::DeserializeOwned>(value: Value) -> T {
 
 #[test]
 fn replicas_follow_the_utilization() {
-    check("90 90", 30, (6, 90));
-    check("52 53", 50, (2, 52));
-    check("10 10 10 10", 50, (1, 10));
+    check("90, 90", 30, (6, 90));
+    check("52, 53", 50, (2, 52));
+    check("10, 10, 10, 10", 50, (1, 10));
 }
 
 #[test]
 fn pods_without_usage_make_a_change_smaller() {
     // As if the third used nothing.
-    check("90 90 ?", 30, (6, 90));
-    check("90 90 0!", 30, (6, 90));
+    check("90, 90, unmeasured", 30, (6, 90));
+    check("90, 90, 0 unready", 30, (6, 90));
 
     // As if the second used its whole request, which turns the direction.
-    check("10 ?", 50, (2, 10));
+    check("10, unmeasured", 50, (2, 10));
 }
 
 #[test]
 fn an_unreadable_or_huge_usage_is_not_zero() {
-    check("10 unknown", 50, (2, 10));
-    check("99999999999999999999 10", 1, (i32::MAX, i64::from(i32::MAX)));
+    check("10, unknown", 50, (2, 10));
+    check("99999999999999999999, 10", 1, (i32::MAX, i64::from(i32::MAX)));
 }
 
 #[test]

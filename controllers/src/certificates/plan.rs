@@ -175,30 +175,39 @@ fn expiry(csr: &CertificateSigningRequest) -> Option<Timestamp> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::described::Described;
     use json_tree::{Value, json};
 
     const NOW: &str = "2026-01-02T00:00:00Z";
 
-    /// The request is `SIGNER CONDITIONS [cert]`. A condition is `TYPE@MINUTES` with its age, and `-` stands
-    /// for none.
+    /// A request is named by its signer.
     fn check(text: &str, facts: Option<CsrContents>, expected: CsrAction) {
-        let words: Vec<&str> = text.split(' ').collect();
+        let request = Described::new(
+            text,
+            &[
+                "approvedMinutesAgo",
+                "deniedMinutesAgo",
+                "failedMinutesAgo",
+                "issued",
+            ],
+        );
         let now: Timestamp = NOW.parse().expect("a time");
+        let mut conditions: Vec<Value> = Vec::new();
 
-        let conditions: Vec<Value> = words[1]
-            .split(',')
-            .filter_map(|word| word.split_once('@'))
-            .map(|(name, minutes)| {
+        for name in ["Approved", "Denied", "Failed"] {
+            if let Some(minutes) = request.value(&format!("{}MinutesAgo", name.to_lowercase())) {
                 let ago = SignedDuration::from_mins(minutes.parse().expect("minutes"));
-                json!({ "type": name, "status": "True", "lastUpdateTime": (now - ago).to_string() })
-            })
-            .collect();
+                conditions.push(
+                    json!({ "type": name, "status": "True", "lastUpdateTime": (now - ago).to_string() }),
+                );
+            }
+        }
 
-        let certificate = if words.contains(&"cert") { "Zm9v" } else { "" };
+        let certificate = if request.is("issued") { "Zm9v" } else { "" };
 
         let csr: CertificateSigningRequest = json_tree::from_value(json!({
             "metadata": { "name": "c", "creationTimestamp": "2026-01-01T12:00:00Z" },
-            "spec": { "signerName": format!("kubernetes.io/{}", words[0]), "username": "system:node:a" },
+            "spec": { "signerName": format!("kubernetes.io/{}", request.name), "username": "system:node:a" },
             "status": { "conditions": conditions, "certificate": certificate },
         }))
         .expect("a request");
@@ -226,22 +235,22 @@ mod tests {
     #[test]
     fn only_client_certificates_of_node_agents_are_approved() {
         check(
-            "kube-apiserver-client-kubelet -",
+            "kube-apiserver-client-kubelet",
             node("system:node:a"),
             CsrAction::Approve(vec![OWN, ANY]),
         );
 
         check(
-            "kube-apiserver-client-kubelet -",
+            "kube-apiserver-client-kubelet",
             node("system:node:b"),
             CsrAction::Approve(vec![ANY]),
         );
 
-        check("kubelet-serving -", other(), after(12, 0));
-        check("kube-apiserver-client-kubelet -", None, after(12, 0));
+        check("kubelet-serving", other(), after(12, 0));
+        check("kube-apiserver-client-kubelet", None, after(12, 0));
 
         check(
-            "kube-apiserver-client-kubelet Denied@5",
+            "kube-apiserver-client-kubelet deniedMinutesAgo=5",
             node("system:node:a"),
             after(1, 5),
         );
@@ -256,25 +265,41 @@ mod tests {
             })
         };
 
-        check("kube-apiserver-client Approved@5", other(), CsrAction::Sign);
-        check("legacy-unknown Approved@5", other(), CsrAction::Sign);
+        check(
+            "kube-apiserver-client approvedMinutesAgo=5",
+            other(),
+            CsrAction::Sign,
+        );
+        check("legacy-unknown approvedMinutesAgo=5", other(), CsrAction::Sign);
 
         check(
-            "kubelet-serving Approved@5",
+            "kubelet-serving approvedMinutesAgo=5",
             refused(),
             CsrAction::Fail("no".to_owned()),
         );
 
-        check("kubelet-serving Approved@5,Failed@5", refused(), after(1, 5));
-        check("kubelet-serving Approved@5 cert", other(), after(1, 5));
-        check("other-signer Approved@5", refused(), after(24, 5));
+        check(
+            "kubelet-serving approvedMinutesAgo=5 failedMinutesAgo=5",
+            refused(),
+            after(1, 5),
+        );
+        check(
+            "kubelet-serving approvedMinutesAgo=5 issued",
+            other(),
+            after(1, 5),
+        );
+        check("other-signer approvedMinutesAgo=5", refused(), after(24, 5));
     }
 
     #[test]
     fn old_requests_are_deleted() {
-        check("kubelet-serving Approved@61 cert", other(), CsrAction::Delete);
-        check("other-signer Approved@61", other(), after(24, 61));
-        check("other-signer Approved@1441", other(), CsrAction::Delete);
-        check("kubelet-serving Denied@61", other(), CsrAction::Delete);
+        check(
+            "kubelet-serving approvedMinutesAgo=61 issued",
+            other(),
+            CsrAction::Delete,
+        );
+        check("other-signer approvedMinutesAgo=61", other(), after(24, 61));
+        check("other-signer approvedMinutesAgo=1441", other(), CsrAction::Delete);
+        check("kubelet-serving deniedMinutesAgo=61", other(), CsrAction::Delete);
     }
 }

@@ -7,6 +7,7 @@ use json_tree::{Value, json};
 
 use super::placement::{self, GENERATION, HASH};
 use super::plan::{DaemonSetPlan, DaemonSetView, plan};
+use crate::described::{self, Described};
 use crate::views::{DaemonSet, Node, Pod};
 
 const NOW: i64 = 1000;
@@ -15,7 +16,7 @@ fn time(second: i64) -> Timestamp {
     Timestamp::from_second(second).expect("a time")
 }
 
-/// A set from words: `surge=N`, `max=N` for the number of unavailable nodes, `ondelete`, `ready=SECONDS`.
+/// A set from its settings. Without any, it has a rolling update with `maxUnavailable=1`.
 fn set(words: &str) -> DaemonSet {
     let mut spec =
         json!({ "updateStrategy": { "type": "RollingUpdate", "rollingUpdate": { "maxUnavailable": 1 } } });
@@ -26,10 +27,10 @@ fn set(words: &str) -> DaemonSet {
         let rolling = &mut spec["updateStrategy"]["rollingUpdate"];
 
         match name {
-            "surge" => *rolling = json!({ "maxSurge": number, "maxUnavailable": 0 }),
-            "max" => rolling["maxUnavailable"] = number.into(),
-            "ondelete" => spec["updateStrategy"] = json!({ "type": "OnDelete" }),
-            "ready" => spec["minReadySeconds"] = number.into(),
+            "maxSurge" => *rolling = json!({ "maxSurge": number, "maxUnavailable": 0 }),
+            "maxUnavailable" => rolling["maxUnavailable"] = number.into(),
+            "OnDelete" => spec["updateStrategy"] = json!({ "type": "OnDelete" }),
+            "minReadySeconds" => spec["minReadySeconds"] = number.into(),
             other => panic!("unknown word {other}"),
         }
     }
@@ -40,47 +41,56 @@ fn set(words: &str) -> DaemonSet {
     .expect("a set")
 }
 
-/// A node from its name and the effect of a taint, as in `a:NoSchedule`.
-fn node(word: &str) -> Arc<Node> {
-    let (name, effect) = word.split_once(':').unwrap_or((word, ""));
+fn node(text: &str) -> Arc<Node> {
+    let node = Described::new(text, &["taint"]);
 
-    let taints = if effect.is_empty() {
-        json!([])
-    } else {
-        json!([{ "key": "only", "effect": effect }])
+    let taints = match node.value("taint") {
+        Some(effect) => json!([{ "key": "only", "effect": effect }]),
+        None => json!([]),
     };
 
-    let node = json!({ "metadata": { "name": name }, "spec": { "taints": taints } });
+    let node = json!({ "metadata": { "name": node.name }, "spec": { "taints": taints } });
     Arc::new(json_tree::from_value(node).expect("a node"))
 }
 
-/// A pod from its name, whose first letter is that of the node, and marks: `!` ready, `'` with the current template, `?` not
-/// scheduled yet, `~` being deleted, `.` succeeded. A pod whose name ends with `x` has failed.
-fn pod(at: usize, word: &str) -> Pod {
-    let name: String = word.chars().take_while(char::is_ascii_alphanumeric).collect();
-    let has = |mark: char| word[name.len()..].contains(mark);
+/// The first letter of a pod's name is the name of its node. An `updated` pod has the current template.
+fn pod(at: usize, text: &str) -> Pod {
+    let pod = Described::new(
+        text,
+        &[
+            "ready",
+            "updated",
+            "unscheduled",
+            "deleting",
+            "succeeded",
+            "failed",
+        ],
+    );
+    let name = pod.name;
 
-    let phase = match () {
-        () if name.ends_with('x') => "Failed",
-        () if has('.') => "Succeeded",
-        () => "Running",
+    let phase = if pod.is("failed") {
+        "Failed"
+    } else if pod.is("succeeded") {
+        "Succeeded"
+    } else {
+        "Running"
     };
 
-    let status = if has('!') { "True" } else { "False" };
+    let status = if pod.is("ready") { "True" } else { "False" };
     let created = time(i64::try_from(at).expect("small"));
 
     let mut metadata = json!({
         "name": name,
         "uid": name,
         "creationTimestamp": created.to_string(),
-        "labels": { HASH: if has('\'') { "new" } else { "old" } },
+        "labels": { HASH: if pod.is("updated") { "new" } else { "old" } },
     });
 
-    if has('~') {
+    if pod.is("deleting") {
         metadata["deletionTimestamp"] = time(NOW).to_string().into();
     }
 
-    let spec = if has('?') {
+    let spec = if pod.is("unscheduled") {
         let field = json!({ "key": "metadata.name", "operator": "In", "values": [&name[..1]] });
         let terms = json!({ "nodeSelectorTerms": [{ "matchFields": [field] }] });
         json!({ "affinity": { "nodeAffinity": { "requiredDuringSchedulingIgnoredDuringExecution": terms } } })
@@ -95,16 +105,13 @@ fn pod(at: usize, word: &str) -> Pod {
     json_tree::from_value(json!({ "metadata": metadata, "spec": spec, "status": status })).expect("a pod")
 }
 
-/// `SET | NODES | PODS`. Failed pods on the node `w` are not replaced yet.
-fn planned(given: &str) -> DaemonSetPlan {
-    let parts: Vec<&str> = given.split('|').collect();
-    let set = set(parts[0]);
-    let nodes: Vec<Arc<Node>> = parts[1].split_whitespace().map(node).collect();
-
-    let pods: Vec<Pod> = parts[2]
-        .split_whitespace()
+/// Failed pods on the node `w` are not replaced yet.
+fn planned(settings: &str, nodes: &str, pods: &str) -> DaemonSetPlan {
+    let set = set(settings);
+    let nodes: Vec<Arc<Node>> = described::each(nodes).map(node).collect();
+    let pods: Vec<Pod> = described::each(pods)
         .enumerate()
-        .map(|(at, word)| pod(at, word))
+        .map(|(at, text)| pod(at, text))
         .collect();
 
     plan(&DaemonSetView {
@@ -118,38 +125,52 @@ fn planned(given: &str) -> DaemonSetPlan {
     })
 }
 
-/// The expected actions: `+a` creates a pod on the node `a`, `-a` deletes the pod `a`.
-fn check(given: &str, expect: &str) {
-    let plan = planned(given);
-    let created = plan.create.iter().map(|node| format!("+{node}"));
-    let deleted = plan.delete.iter().map(|(pod, _)| format!("-{pod}"));
+fn check(settings: &str, nodes: &str, pods: &str, expect: &str) {
+    let plan = planned(settings, nodes, pods);
+    let created = plan.create.iter().map(|node| format!("create on {node}"));
+    let deleted = plan.delete.iter().map(|(pod, _)| format!("delete {pod}"));
 
     assert_eq!(
-        created.chain(deleted).collect::<Vec<_>>().join(" "),
+        created.chain(deleted).collect::<Vec<_>>().join(", "),
         expect,
-        "{given}"
+        "{settings}; nodes: {nodes}; pods: {pods}"
     );
 }
 
 #[test]
 fn each_suitable_node_has_one_pod() {
-    check("| a b c:NoSchedule d:NoExecute |", "+a +b");
-    check("| a b | a'! b'?", "");
-    check("| a b | a'!~ b'!", "");
-    check("| a | a'! a2'!", "-a2");
-    check("| a:NoSchedule b:NoExecute | a'! b'!", "-b");
+    check(
+        "",
+        "a, b, c taint=NoSchedule, d taint=NoExecute",
+        "",
+        "create on a, create on b",
+    );
+    check("", "a, b", "a updated ready, b updated unscheduled", "");
+    check("", "a, b", "a updated ready deleting, b updated ready", "");
+    check("", "a", "a updated ready, a2 updated ready", "delete a2");
+    check(
+        "",
+        "a taint=NoSchedule, b taint=NoExecute",
+        "a updated ready, b updated ready",
+        "delete b",
+    );
 
     // The scheduler never places a pod whose node does not exist.
-    check("| a | a'! b'? c'!", "-b");
+    check(
+        "",
+        "a",
+        "a updated ready, b updated unscheduled, c updated ready",
+        "delete b",
+    );
 }
 
 #[test]
 fn ended_pods_are_replaced_after_a_pause() {
-    check("| a | a.", "-a");
-    check("| a | ax", "-ax");
-    check("| w | wx'", "");
-    assert_eq!(planned("| w | wx'").wake_at, Some(time(NOW + 5)));
-    let ended = planned("| a b | ax b.").ended;
+    check("", "a", "a succeeded", "delete a");
+    check("", "a", "ax failed", "delete ax");
+    check("", "w", "wx failed updated", "");
+    assert_eq!(planned("", "w", "wx failed updated").wake_at, Some(time(NOW + 5)));
+    let ended = planned("", "a, b", "ax failed, b succeeded").ended;
 
     let shown: Vec<_> = ended
         .iter()
@@ -161,31 +182,51 @@ fn ended_pods_are_replaced_after_a_pause() {
 
 #[test]
 fn an_update_keeps_enough_nodes_available() {
-    check("| a b c | a! b! c!", "-a");
-    check("max=2 | a b c | a! b! c!", "-a -b");
-    check("| a b c | a'! b! c!", "-b");
-    check("| a b c | a' b! c!", "");
-    check("| a b c | a b! c!", "-a");
-    check("ready=60 | a b | a'! b!", "-b");
-    check("max=0 | a b | a! b!", "-a");
-    check("ondelete | a b | a! b!", "");
-    check("| a b | a!~ b!", "");
+    check("", "a, b, c", "a ready, b ready, c ready", "delete a");
+    check(
+        "maxUnavailable=2",
+        "a, b, c",
+        "a ready, b ready, c ready",
+        "delete a, delete b",
+    );
+    check("", "a, b, c", "a updated ready, b ready, c ready", "delete b");
+    check("", "a, b, c", "a updated, b ready, c ready", "");
+    check("", "a, b, c", "a, b ready, c ready", "delete a");
+    check(
+        "minReadySeconds=60",
+        "a, b",
+        "a updated ready, b ready",
+        "delete b",
+    );
+    check("maxUnavailable=0", "a, b", "a ready, b ready", "delete a");
+    check("OnDelete", "a, b", "a ready, b ready", "");
+    check("", "a, b", "a ready deleting, b ready", "");
 }
 
 #[test]
 fn a_surge_adds_a_pod_before_the_old_one_is_deleted() {
-    check("surge=1 | a b | a! b!", "+a");
-    check("surge=1 | a b | a! a2' b!", "");
-    check("surge=1 | a b | a! a2'! b!", "-a");
-    check("surge=1 | a b | a a2' b!", "-a");
-    check("surge=1 | a b | a b!", "+a +b");
-    check("surge=1 | a | a!~", "+a");
-    check("surge=1 | a | a! a2' a3'", "-a3");
+    check("maxSurge=1", "a, b", "a ready, b ready", "create on a");
+    check("maxSurge=1", "a, b", "a ready, a2 updated, b ready", "");
+    check(
+        "maxSurge=1",
+        "a, b",
+        "a ready, a2 updated ready, b ready",
+        "delete a",
+    );
+    check("maxSurge=1", "a, b", "a, a2 updated, b ready", "delete a");
+    check("maxSurge=1", "a, b", "a, b ready", "create on a, create on b");
+    check("maxSurge=1", "a", "a ready deleting", "create on a");
+    check("maxSurge=1", "a", "a ready, a2 updated, a3 updated", "delete a3");
 }
 
 #[test]
 fn the_status_counts_nodes() {
-    let status = planned("| a b c d:NoSchedule e | a'! b! c d'!").status;
+    let status = planned(
+        "",
+        "a, b, c, d taint=NoSchedule, e",
+        "a updated ready, b ready, c, d updated ready",
+    )
+    .status;
 
     assert_eq!(
         (status.desired_number_scheduled, status.current_number_scheduled),
@@ -308,7 +349,12 @@ fn a_pod_is_bound_to_its_node() {
 
 #[test]
 fn with_a_surge_old_pods_leave_unsuitable_nodes_when_others_are_available() {
-    check("surge=1 | a:NoSchedule b | a! b'", "");
-    check("surge=1 | a:NoSchedule b | a! b'!", "-a");
-    check("surge=1 | a:NoSchedule b | a b'", "-a");
+    check("maxSurge=1", "a taint=NoSchedule, b", "a ready, b updated", "");
+    check(
+        "maxSurge=1",
+        "a taint=NoSchedule, b",
+        "a ready, b updated ready",
+        "delete a",
+    );
+    check("maxSurge=1", "a taint=NoSchedule, b", "a, b updated", "delete a");
 }

@@ -10,6 +10,7 @@ use proptest::prelude::*;
 
 use super::plan::{DeploymentAction, DeploymentPlan, DeploymentView, NameConflict, name_taken, plan};
 use super::revision::{DESIRED, MAX, REVISION};
+use crate::described::{self, Described};
 use crate::views::{Deployment, ReplicaSet, WithText};
 
 fn deployment(replicas: i32, surge: i32, unavailable: i32, template: &str) -> Value {
@@ -31,31 +32,29 @@ fn template_of(letter: &str) -> Value {
     json!({ "metadata": { "labels": { "app": "web" } }, "spec": { "containers": [{ "name": "c", "image": letter }] } })
 }
 
-/// The state is `REPLICAS +SURGE -UNAVAILABLE [recreate|paused] | SET, ...`. A set is `IMAGE
-/// REPLICAS/AVAILABLE[@SIZE]`, from old to new, where `SIZE` is the deployment's size in its annotations. The
-/// deployment's own image is `z`. The result has a word for each write, and after `;` the reason of the
-/// condition `Progressing`.
-fn check(given: &str, expect: &str) {
-    let (head, tail) = given.split_once('|').unwrap();
-    let words: Vec<&str> = head.split_whitespace().collect();
-    let number = |at: usize| words[at].trim_start_matches(['+', '-']).parse::<i32>().unwrap();
-    let mut tree = deployment(number(0), number(1), number(2), "z");
+/// The sets are listed from old to new, and named by their image. The deployment's own image is `z`. The result has the
+/// writes, followed by the reason of the condition `Progressing`.
+fn check(given: &str, given_sets: &str, expect: &str) {
+    let spec = Described::new(
+        given,
+        &["replicas", "maxSurge", "maxUnavailable", "recreate", "paused"],
+    );
+    let number = |key: &str| spec.value(key).unwrap().parse::<i32>().unwrap();
+    let replicas = number("replicas");
+    let surge = number("maxSurge");
+    let mut tree = deployment(replicas, surge, number("maxUnavailable"), "z");
 
-    if words.contains(&"recreate") {
+    if spec.is("recreate") {
         tree["spec"]["strategy"] = json!({ "type": "Recreate" });
     }
 
-    if words.contains(&"paused") {
+    if spec.is("paused") {
         tree["spec"]["paused"] = true.into();
     }
 
-    let sets: Vec<Arc<WithText<ReplicaSet>>> = tail
-        .split(',')
-        .filter(|set| !set.trim().is_empty())
+    let sets: Vec<Arc<WithText<ReplicaSet>>> = described::each(given_sets)
         .enumerate()
-        .map(|(at, set)| {
-            Arc::new(json_tree::from_value(set_of(set.trim(), at, number(0), number(1))).unwrap())
-        })
+        .map(|(at, set)| Arc::new(json_tree::from_value(set_of(set, at, replicas, surge)).unwrap()))
         .collect();
 
     let pods: BTreeMap<String, usize> = sets
@@ -96,24 +95,21 @@ fn check(given: &str, expect: &str) {
         .iter()
         .find(|condition| condition.r#type == "Progressing");
 
-    done.push(format!(
-        "; {}",
-        progress.map_or("-", |condition| condition.reason.as_str())
-    ));
+    let reason = progress.map_or("no progress condition", |condition| condition.reason.as_str());
+    done.push(reason.to_owned());
 
-    assert_eq!(done.join(" "), expect, "{given}");
+    assert_eq!(done.join(", "), expect, "{given}; sets: {given_sets}");
 }
 
+/// The word `desired` is the deployment's size in the annotations of the set, if it differs from the parameter.
 fn set_of(text: &str, at: usize, desired: i32, surge: i32) -> Value {
-    let (text, size) = match text.split_once('@') {
-        Some((text, size)) => (text, size.parse().unwrap()),
-        None => (text, desired),
-    };
+    let set = Described::new(text, &["replicas", "available", "desired"]);
+    let number = |key: &str| set.value(key).map(|value| value.parse::<i32>().unwrap());
 
-    let (image, counts) = text.split_once(' ').unwrap();
-    let (replicas, available) = counts.split_once('/').unwrap();
-    let replicas = replicas.parse::<i32>().unwrap();
-    let available = available.parse::<i32>().unwrap();
+    let image = set.name;
+    let replicas = number("replicas").unwrap();
+    let available = number("available").unwrap();
+    let size = number("desired").unwrap_or(desired);
     let owner = json!([{ "apiVersion": "apps/v1", "kind": "Deployment", "name": "web", "uid": "dep", "controller": true }]);
 
     json!({
@@ -138,7 +134,7 @@ fn set_of(text: &str, at: usize, desired: i32, surge: i32) -> Value {
 
 fn word(action: &DeploymentAction, sets: &[Arc<WithText<ReplicaSet>>]) -> String {
     match action {
-        DeploymentAction::Create { tree, .. } => format!("new={}", tree["spec"]["replicas"]),
+        DeploymentAction::Create { tree, .. } => format!("create with {}", tree["spec"]["replicas"]),
         DeploymentAction::Update { name, tree, .. } => {
             let before = sets
                 .iter()
@@ -147,34 +143,75 @@ fn word(action: &DeploymentAction, sets: &[Arc<WithText<ReplicaSet>>]) -> String
                 .spec
                 .replicas;
 
-            format!("{name}:{before}>{}", tree["spec"]["replicas"])
+            format!("scale {name} from {before} to {}", tree["spec"]["replicas"])
         }
-        DeploymentAction::Delete { name, .. } => format!("{name}:deleted"),
+        DeploymentAction::Delete { name, .. } => format!("delete {name}"),
     }
 }
 
 #[test]
 fn a_rollout_scales_up_the_new_set_and_then_scales_down_the_old_ones() {
-    check("10 +3 -2 |", "new=10 ; NewReplicaSetCreated");
-    check("10 +3 -2 | a 10/10", "new=3 a:10>8 ; NewReplicaSetCreated");
-    check("10 +3 -2 | a 8/8, z 3/0", "z:3>5 ; FoundNewReplicaSet");
-    check("10 +3 -2 | a 8/8, z 5/0", "; FoundNewReplicaSet");
-    check("10 +3 -2 | a 8/8, z 5/2", "a:8>6 ; FoundNewReplicaSet");
-    check("10 +3 -2 | a 8/7, z 5/1", "a:8>7 ; FoundNewReplicaSet");
-    check("3 +0 -1 | a 3/3", "new=0 a:3>2 ; NewReplicaSetCreated");
-    check("3 +0 -1 | z 3/3", "; NewReplicaSetAvailable");
+    check(
+        "web replicas=10 maxSurge=3 maxUnavailable=2",
+        "",
+        "create with 10, NewReplicaSetCreated",
+    );
+    check(
+        "web replicas=10 maxSurge=3 maxUnavailable=2",
+        "a replicas=10 available=10",
+        "create with 3, scale a from 10 to 8, NewReplicaSetCreated",
+    );
+    check(
+        "web replicas=10 maxSurge=3 maxUnavailable=2",
+        "a replicas=8 available=8, z replicas=3 available=0",
+        "scale z from 3 to 5, FoundNewReplicaSet",
+    );
+    check(
+        "web replicas=10 maxSurge=3 maxUnavailable=2",
+        "a replicas=8 available=8, z replicas=5 available=0",
+        "FoundNewReplicaSet",
+    );
+    check(
+        "web replicas=10 maxSurge=3 maxUnavailable=2",
+        "a replicas=8 available=8, z replicas=5 available=2",
+        "scale a from 8 to 6, FoundNewReplicaSet",
+    );
+    check(
+        "web replicas=10 maxSurge=3 maxUnavailable=2",
+        "a replicas=8 available=7, z replicas=5 available=1",
+        "scale a from 8 to 7, FoundNewReplicaSet",
+    );
+    check(
+        "web replicas=3 maxSurge=0 maxUnavailable=1",
+        "a replicas=3 available=3",
+        "create with 0, scale a from 3 to 2, NewReplicaSetCreated",
+    );
+    check(
+        "web replicas=3 maxSurge=0 maxUnavailable=1",
+        "z replicas=3 available=3",
+        "NewReplicaSetAvailable",
+    );
 }
 
 #[test]
 fn recreate_waits_for_the_old_pods() {
-    check("3 +0 -0 recreate | a 3/3", "a:3>0 ; -");
-
     check(
-        "3 +0 -0 recreate | a 2/2@2, z 1/0@2",
-        "a:2>0 ; FoundNewReplicaSet",
+        "web replicas=3 maxSurge=0 maxUnavailable=0 recreate",
+        "a replicas=3 available=3",
+        "scale a from 3 to 0, no progress condition",
     );
 
-    check("3 +0 -0 recreate | a 0/0", "new=3 ; NewReplicaSetCreated");
+    check(
+        "web replicas=3 maxSurge=0 maxUnavailable=0 recreate",
+        "a replicas=2 available=2 desired=2, z replicas=1 available=0 desired=2",
+        "scale a from 2 to 0, FoundNewReplicaSet",
+    );
+
+    check(
+        "web replicas=3 maxSurge=0 maxUnavailable=0 recreate",
+        "a replicas=0 available=0",
+        "create with 3, NewReplicaSetCreated",
+    );
 }
 
 #[test]
@@ -184,7 +221,7 @@ fn recreate_waits_for_terminating_pods_and_for_a_current_status() {
     let deployment: WithText<Deployment> = json_tree::from_value(tree).unwrap();
 
     let writes = |generation: i64, pods: usize| {
-        let mut set = set_of("a 0/0", 0, 3, 0);
+        let mut set = set_of("a replicas=0 available=0", 0, 3, 0);
         set["metadata"]["generation"] = generation.into();
         let sets = [Arc::new(json_tree::from_value(set).unwrap())];
         let pods = BTreeMap::from([("a".to_owned(), pods)]);
@@ -205,12 +242,21 @@ fn recreate_waits_for_terminating_pods_and_for_a_current_status() {
 #[test]
 fn scaling_is_proportional_during_a_rollout() {
     check(
-        "20 +3 -2 | a 8/8@10, z 5/3@10",
-        "z:5>9 a:8>14 ; FoundNewReplicaSet",
+        "web replicas=20 maxSurge=3 maxUnavailable=2",
+        "a replicas=8 available=8 desired=10, z replicas=5 available=3 desired=10",
+        "scale z from 5 to 9, scale a from 8 to 14, FoundNewReplicaSet",
     );
 
-    check("5 +3 -2 | z 3/3@3", "z:3>5 ; FoundNewReplicaSet");
-    check("5 +3 -2 paused | a 3/3@5, z 1/1@5", "a:3>7 ; DeploymentPaused");
+    check(
+        "web replicas=5 maxSurge=3 maxUnavailable=2",
+        "z replicas=3 available=3 desired=3",
+        "scale z from 3 to 5, FoundNewReplicaSet",
+    );
+    check(
+        "web replicas=5 maxSurge=3 maxUnavailable=2 paused",
+        "a replicas=3 available=3 desired=5, z replicas=1 available=1 desired=5",
+        "scale a from 3 to 7, DeploymentPaused",
+    );
 }
 
 #[test]
@@ -221,11 +267,17 @@ fn sets_beyond_the_history_limit_are_deleted() {
         "replicas": 1, "updatedReplicas": 1, "availableReplicas": 1, "readyReplicas": 1, "observedGeneration": 1,
     });
 
-    let sets: Vec<Arc<WithText<ReplicaSet>>> = ["a 0/0", "b 0/0", "c 0/0", "d 0/0", "z 1/1"]
-        .iter()
-        .enumerate()
-        .map(|(at, set)| Arc::new(json_tree::from_value(set_of(set, at, 1, 1)).unwrap()))
-        .collect();
+    let sets: Vec<Arc<WithText<ReplicaSet>>> = [
+        "a replicas=0 available=0",
+        "b replicas=0 available=0",
+        "c replicas=0 available=0",
+        "d replicas=0 available=0",
+        "z replicas=1 available=1",
+    ]
+    .iter()
+    .enumerate()
+    .map(|(at, set)| Arc::new(json_tree::from_value(set_of(set, at, 1, 1)).unwrap()))
+    .collect();
 
     let deployment: WithText<Deployment> = json_tree::from_value(tree).unwrap();
     let now = Timestamp::from_second(5000).unwrap();
@@ -238,7 +290,7 @@ fn sets_beyond_the_history_limit_are_deleted() {
     });
 
     let words: Vec<String> = plan.actions.iter().map(|action| word(action, &sets)).collect();
-    assert_eq!(words, ["a:deleted", "b:deleted"]);
+    assert_eq!(words, ["delete a", "delete b"]);
 }
 
 #[test]
@@ -251,7 +303,9 @@ fn lack_of_progress_is_a_failure_after_the_deadline() {
     }] });
 
     let deployment: WithText<Deployment> = json_tree::from_value(tree).unwrap();
-    let sets = [Arc::new(json_tree::from_value(set_of("z 3/0", 0, 3, 1)).unwrap())];
+    let sets = [Arc::new(
+        json_tree::from_value(set_of("z replicas=3 available=0", 0, 3, 1)).unwrap(),
+    )];
 
     let at = |second| {
         let now = Timestamp::from_second(second).unwrap();
@@ -318,7 +372,7 @@ fn written(plan: &DeploymentPlan) -> Value {
 #[test]
 fn a_pause_does_not_count_towards_the_deadline() {
     let mut tree = deployment(3, 1, 0, "z");
-    let sets = [set_of("z 3/0", 0, 3, 1)];
+    let sets = [set_of("z replicas=3 available=0", 0, 3, 1)];
 
     for (second, is_paused, reason) in [
         (0, false, "ReplicaSetUpdated"),
@@ -349,7 +403,7 @@ fn the_new_set_has_a_valid_free_name_and_follows_min_ready_seconds() {
     tree["spec"]["minReadySeconds"] = 7.into();
     let created = written(&planned(&tree, &[], 0));
     assert_eq!(created["metadata"]["name"].as_str().unwrap().len(), 253);
-    let updated = written(&planned(&tree, &[set_of("z 3/3", 0, 3, 1)], 0));
+    let updated = written(&planned(&tree, &[set_of("z replicas=3 available=3", 0, 3, 1)], 0));
 
     assert_eq!(
         [
@@ -363,7 +417,7 @@ fn the_new_set_has_a_valid_free_name_and_follows_min_ready_seconds() {
     let taken = |set: Value| name_taken(&deployment, &json_tree::from_value(set).unwrap());
     assert_eq!(taken(created.clone()), NameConflict::NewSet);
 
-    let NameConflict::Collision(status) = taken(set_of("a 0/0", 0, 3, 1)) else {
+    let NameConflict::Collision(status) = taken(set_of("a replicas=0 available=0", 0, 3, 1)) else {
         panic!("no collision")
     };
 
@@ -398,7 +452,10 @@ fn a_set_is_recognized_without_labels_and_by_the_amounts_of_its_resources() {
 #[test]
 fn the_status_has_the_failures_and_terminating_pods_of_the_sets() {
     let mut tree = deployment(3, 1, 0, "z");
-    let mut sets = [set_of("a 0/0", 0, 3, 1), set_of("z 3/3", 1, 3, 1)];
+    let mut sets = [
+        set_of("a replicas=0 available=0", 0, 3, 1),
+        set_of("z replicas=3 available=3", 1, 3, 1),
+    ];
     sets[0]["status"]["terminatingReplicas"] = 2.into();
 
     sets[1]["status"]["conditions"] =

@@ -240,18 +240,18 @@ mod tests {
     use json_tree::{Value, json};
 
     use super::*;
+    use crate::described::{self, Described};
 
-    /// Pods are given by name, with `!` if ready and `~` if being deleted. The numbers are the allowed
-    /// disruptions, and the current, desired and expected pods.
+    /// The numbers are the allowed disruptions, and the current, desired and expected pods.
     fn check(spec: Value, scale: i32, pods: &str, evictions: Value, expected: [i32; 4]) {
-        let pods: Vec<Pod> = pods
-            .split_whitespace()
-            .map(|word| {
-                let ready = if word.contains('!') { "True" } else { "False" };
-                let deleted = word.contains('~').then_some("2026-01-01T00:00:00Z");
+        let pods: Vec<Pod> = described::each(pods)
+            .map(|text| {
+                let pod = Described::new(text, &["ready", "deleting"]);
+                let ready = if pod.is("ready") { "True" } else { "False" };
+                let deleted = pod.is("deleting").then_some("2026-01-01T00:00:00Z");
 
                 json_tree::from_value(json!({
-                    "metadata": {"name": word.trim_end_matches(['!', '~']), "deletionTimestamp": deleted},
+                    "metadata": {"name": pod.name, "deletionTimestamp": deleted},
                     "status": {"conditions": [{"type": "Ready", "status": ready}]}}))
                 .expect("a pod")
             })
@@ -282,14 +282,32 @@ mod tests {
 
     #[test]
     fn healthy_pods_beyond_the_desired_number_may_be_evicted() {
-        check(json!({"minAvailable": 2}), 0, "a! b! c", json!({}), [0, 2, 2, 3]);
-        check(json!({"minAvailable": 1}), 0, "a! b! c", json!({}), [1, 2, 1, 3]);
-        check(json!({"minAvailable": 1}), 0, "a!~ b! c", json!({}), [0, 1, 1, 3]);
+        check(
+            json!({"minAvailable": 2}),
+            0,
+            "a ready, b ready, c",
+            json!({}),
+            [0, 2, 2, 3],
+        );
+        check(
+            json!({"minAvailable": 1}),
+            0,
+            "a ready, b ready, c",
+            json!({}),
+            [1, 2, 1, 3],
+        );
+        check(
+            json!({"minAvailable": 1}),
+            0,
+            "a ready deleting, b ready, c",
+            json!({}),
+            [0, 1, 1, 3],
+        );
 
         check(
             json!({"maxUnavailable": 1}),
             3,
-            "a! b! c!",
+            "a ready, b ready, c ready",
             json!({}),
             [1, 3, 2, 3],
         );
@@ -297,7 +315,7 @@ mod tests {
         check(
             json!({"maxUnavailable": "30%"}),
             4,
-            "a! b! c! d!",
+            "a ready, b ready, c ready, d ready",
             json!({}),
             [2, 4, 2, 4],
         );
@@ -305,13 +323,19 @@ mod tests {
         check(
             json!({"minAvailable": "50%"}),
             3,
-            "a! b! c!",
+            "a ready, b ready, c ready",
             json!({}),
             [1, 3, 2, 3],
         );
 
-        check(json!({"maxUnavailable": 1}), 0, "a!", json!({}), [0, 1, 0, 0]);
-        check(json!({}), 0, "a!", json!({}), [0, 1, 0, 0]);
+        check(
+            json!({"maxUnavailable": 1}),
+            0,
+            "a ready",
+            json!({}),
+            [0, 1, 0, 0],
+        );
+        check(json!({}), 0, "a ready", json!({}), [0, 1, 0, 0]);
     }
 
     #[test]
@@ -321,7 +345,7 @@ mod tests {
         check(
             one(),
             0,
-            "a! b!",
+            "a ready, b ready",
             json!({"a": "2026-01-01T00:00:30Z"}),
             [0, 1, 1, 2],
         );
@@ -329,7 +353,7 @@ mod tests {
         check(
             one(),
             0,
-            "a! b!",
+            "a ready, b ready",
             json!({"a": "2025-12-31T23:00:00Z"}),
             [1, 2, 1, 2],
         );
@@ -337,7 +361,7 @@ mod tests {
         check(
             one(),
             0,
-            "a!~ b!",
+            "a ready deleting, b ready",
             json!({"a": "2026-01-01T00:00:30Z"}),
             [0, 1, 1, 2],
         );

@@ -189,22 +189,24 @@ fn moves<'a>(mut lack: BTreeMap<&'a str, f64>, zones: &[String]) -> Vec<(&'a str
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::described::{self, Described};
 
-    /// A node is `ZONE=CPUS`, with the marks `?` not ready and `*` control plane.
     fn shares(nodes: &str) -> ZoneShares {
         let mut cpus = ZoneCpus::default();
 
-        for (number, word) in nodes.split(' ').enumerate() {
-            let (zone, cpu) = word.trim_end_matches(['?', '*']).split_once('=').unwrap();
+        for (number, text) in described::each(nodes).enumerate() {
+            let given = Described::new(text, &["zone", "cpu", "unready", "controlPlane"]);
+            let zone = given.value("zone").unwrap_or_default();
+            let cpu = given.value("cpu").unwrap();
 
-            let role = if word.contains('*') {
+            let role = if given.is("controlPlane") {
                 CONTROL_PLANE[0]
             } else {
                 "other"
             };
 
             let ready =
-                json!({ "type": "Ready", "status": if word.contains('?') { "False" } else { "True" } });
+                json!({ "type": "Ready", "status": if given.is("unready") { "False" } else { "True" } });
 
             let node = json!({
                 "metadata": { "labels": { ZONE: zone, role: "" } },
@@ -253,32 +255,75 @@ mod tests {
     #[test]
     fn zones_get_endpoints_in_proportion_to_their_cpus() {
         for (nodes, zones, expect) in [
-            ("a=1 b=1000m c=1", "abc", "abc"),
-            ("a=1 b=1", "aaab", "baab"),
-            ("a=1 b=1 c=1", "aaa", "cba"),
-            ("a=2 a=1 b=1", "aabb", "aaab"),
-            ("a=1 b=1", "aaaabbb", "aaaabbb"),
-            ("a=1 b=1 =1? c=9? =1* a=9*", "ab", "ab"),
+            (
+                "node zone=a cpu=1, node zone=b cpu=1000m, node zone=c cpu=1",
+                "abc",
+                "abc",
+            ),
+            ("node zone=a cpu=1, node zone=b cpu=1", "aaab", "baab"),
+            (
+                "node zone=a cpu=1, node zone=b cpu=1, node zone=c cpu=1",
+                "aaa",
+                "cba",
+            ),
+            (
+                "node zone=a cpu=2, node zone=a cpu=1, node zone=b cpu=1",
+                "aabb",
+                "aaab",
+            ),
+            ("node zone=a cpu=1, node zone=b cpu=1", "aaaabbb", "aaaabbb"),
+            (
+                "node zone=a cpu=1, node zone=b cpu=1, node cpu=1 unready, node zone=c cpu=9 unready, node cpu=1 controlPlane, node zone=a cpu=9 controlPlane",
+                "ab",
+                "ab",
+            ),
         ] {
             assert_eq!(served(nodes, zones, &[]), expect, "{nodes} {zones}");
         }
 
-        assert_eq!(served("a=1 b=1", "aaab", &[("0", "a"), ("2", "b")]), "aabb");
+        assert_eq!(
+            served(
+                "node zone=a cpu=1, node zone=b cpu=1",
+                "aaab",
+                &[("0", "a"), ("2", "b")]
+            ),
+            "aabb"
+        );
     }
 
     #[test]
     fn no_endpoint_gets_a_hint_if_a_zone_could_be_overloaded() {
         for (nodes, zones, expect) in [
-            ("a=1 a=1", "aa", "Insufficient Node information"),
-            ("a=1 b=1 =1", "ab", "Insufficient Node information"),
-            ("a=1 b=1 b=0", "ab", "Insufficient Node information"),
             (
-                "a=1 b=1 c=1",
+                "node zone=a cpu=1, node zone=a cpu=1",
+                "aa",
+                "Insufficient Node information",
+            ),
+            (
+                "node zone=a cpu=1, node zone=b cpu=1, node cpu=1",
+                "ab",
+                "Insufficient Node information",
+            ),
+            (
+                "node zone=a cpu=1, node zone=b cpu=1, node zone=b cpu=0",
+                "ab",
+                "Insufficient Node information",
+            ),
+            (
+                "node zone=a cpu=1, node zone=b cpu=1, node zone=c cpu=1",
                 "ab",
                 "Insufficient number of endpoints (2 endpoints, 3 zones)",
             ),
-            ("a=1 b=1", "aab", "Unable to allocate minimum required endpoints"),
-            ("a=1 b=1", "a_", "One or more endpoints do not have a zone"),
+            (
+                "node zone=a cpu=1, node zone=b cpu=1",
+                "aab",
+                "Unable to allocate minimum required endpoints",
+            ),
+            (
+                "node zone=a cpu=1, node zone=b cpu=1",
+                "a_",
+                "One or more endpoints do not have a zone",
+            ),
         ] {
             let text = served(nodes, zones, &[]);
             assert!(text.starts_with(expect), "{nodes} {zones}: {text}");

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use json_tree::{Value, json};
 
 use super::{slices, subsets};
+use crate::described::{self, Described};
 use crate::views::{EndpointSlice, Pod, Service, WithTree};
 
 fn service(spec: Value) -> Service {
@@ -23,30 +24,26 @@ fn service(spec: Value) -> Service {
     json_tree::from_value(tree).unwrap()
 }
 
-/// A pod from its number with marks: `!` ready, `-` being deleted, `x` failed, `_` without an address, `:N`
-/// number of its port `http`.
-fn pod(word: &str) -> Arc<Pod> {
-    let name: String = word.chars().take_while(char::is_ascii_digit).collect();
-    let has = |mark: char| word.contains(mark);
-
-    let http: i32 = word
-        .split_once(':')
-        .map_or(8080, |(_, port)| port.parse().unwrap());
+/// The pod `1` has the name `p1` and the address 10.1.0.1. `http` is the number of its port with that name.
+fn pod(text: &str) -> Arc<Pod> {
+    let pod = Described::new(text, &["ready", "deleting", "failed", "noAddress", "http"]);
+    let name = pod.name;
+    let http: i32 = pod.value("http").unwrap_or("8080").parse().unwrap();
 
     let mut tree = json!({
         "metadata": { "name": format!("p{name}"), "namespace": "a", "uid": format!("u{name}") },
         "spec": { "nodeName": "n", "containers": [{ "ports": [{ "name": "http", "protocol": "TCP", "containerPort": http }] }] },
         "status": {
-            "phase": if has('x') { "Failed" } else { "Running" },
-            "conditions": [{ "type": "Ready", "status": if has('!') { "True" } else { "False" } }],
+            "phase": if pod.is("failed") { "Failed" } else { "Running" },
+            "conditions": [{ "type": "Ready", "status": if pod.is("ready") { "True" } else { "False" } }],
         },
     });
 
-    if has('-') {
+    if pod.is("deleting") {
         tree["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
     }
 
-    if !has('_') {
+    if !pod.is("noAddress") {
         let number: u16 = name.parse().unwrap();
         tree["status"]["podIPs"] = json!([{ "ip": format!("10.1.{}.{}", number / 256, number % 256) }]);
     }
@@ -55,7 +52,7 @@ fn pod(word: &str) -> Arc<Pod> {
 }
 
 fn pods(words: &str) -> Vec<Arc<Pod>> {
-    words.split_whitespace().map(pod).collect()
+    described::each(words).map(pod).collect()
 }
 
 /// Applies a plan to slices, and returns the number of writes.
@@ -106,7 +103,7 @@ fn run(service: &Service, words: &str, slices: &mut BTreeMap<String, Value>) -> 
     apply(slices, slices::plan(&view))
 }
 
-/// Each slice as its ports and endpoints, with the marks `!` ready, `~` serving and `-` terminating.
+/// Each slice as its ports, and its endpoints with their true conditions.
 fn print(slices: &BTreeMap<String, Value>) -> String {
     let lines = slices.values().map(|slice| {
         let ports: Vec<String> = slice["ports"]
@@ -116,31 +113,28 @@ fn print(slices: &BTreeMap<String, Value>) -> String {
             .map(|port| port["port"].to_string())
             .collect();
 
-        let mut words = vec![format!("{}:", ports.join(","))];
+        let mut endpoints = Vec::new();
 
         for endpoint in slice["endpoints"].as_array().unwrap() {
-            let on = |name: &str, mark: &'static str| {
-                if endpoint["conditions"][name] == true {
-                    mark
-                } else {
-                    ""
+            let mut words = vec![endpoint["targetRef"]["name"].as_str().unwrap()];
+
+            for condition in ["ready", "serving", "terminating"] {
+                if endpoint["conditions"][condition] == true {
+                    words.push(condition);
                 }
-            };
+            }
 
-            let name = endpoint["targetRef"]["name"].as_str().unwrap();
-
-            words.push(format!(
-                "{name}{}{}{}",
-                on("ready", "!"),
-                on("serving", "~"),
-                on("terminating", "-")
-            ));
+            endpoints.push(words.join(" "));
         }
 
-        words.join(" ")
+        format!(
+            "ports [{}] endpoints [{}]",
+            ports.join(", "),
+            endpoints.join(", ")
+        )
     });
 
-    lines.collect::<Vec<String>>().join(" | ")
+    lines.collect::<Vec<String>>().join("; ")
 }
 
 #[test]
@@ -148,24 +142,27 @@ fn slices_are_updated_with_few_writes() {
     let web = service(json!({}));
     let mut slices = BTreeMap::new();
     assert_eq!(run(&web, "", &mut slices), 1);
-    assert_eq!(print(&slices), ":");
+    assert_eq!(print(&slices), "ports [] endpoints []");
     assert_eq!(run(&web, "", &mut slices), 0);
 
     // With a creation and a deletion, clients would see the empty slice beside the new one.
-    assert_eq!(run(&web, "1 2! 3x 4_", &mut slices), 1);
-    assert_eq!(print(&slices), "8080: p1 p2!~");
-    assert_eq!(run(&web, "1 2! 3x 4_", &mut slices), 0);
-    assert_eq!(run(&web, "1! 2!- 5!", &mut slices), 1);
-    assert_eq!(print(&slices), "8080: p1!~ p2~- p5!~");
+    assert_eq!(run(&web, "1, 2 ready, 3 failed, 4 noAddress", &mut slices), 1);
+    assert_eq!(print(&slices), "ports [8080] endpoints [p1, p2 ready serving]");
+    assert_eq!(run(&web, "1, 2 ready, 3 failed, 4 noAddress", &mut slices), 0);
+    assert_eq!(run(&web, "1 ready, 2 ready deleting, 5 ready", &mut slices), 1);
+    assert_eq!(
+        print(&slices),
+        "ports [8080] endpoints [p1 ready serving, p2 serving terminating, p5 ready serving]"
+    );
     assert_eq!(run(&web, "", &mut slices), 1);
-    assert_eq!(print(&slices), ":");
+    assert_eq!(print(&slices), "ports [] endpoints []");
 }
 
 #[test]
 fn a_slice_has_at_most_a_hundred_endpoints() {
     let web = service(json!({}));
     let mut slices = BTreeMap::new();
-    let words = |range: std::ops::Range<usize>| range.map(|n| format!("{n}! ")).collect::<String>();
+    let words = |range: std::ops::Range<usize>| range.map(|n| format!("{n} ready, ")).collect::<String>();
     run(&web, &words(0..150), &mut slices);
 
     let sizes = |slices: &BTreeMap<String, Value>| -> Vec<usize> {
@@ -188,12 +185,18 @@ fn pods_with_different_ports_have_separate_slices() {
     );
 
     let mut slices = BTreeMap::new();
-    run(&named, "1!:81 2!:82", &mut slices);
-    assert_eq!(print(&slices), "81: p1!~ | 82: p2!~");
+    run(&named, "1 ready http=81, 2 ready http=82", &mut slices);
+    assert_eq!(
+        print(&slices),
+        "ports [81] endpoints [p1 ready serving]; ports [82] endpoints [p2 ready serving]"
+    );
     let headless = service(json!({ "clusterIP": "None", "ports": [], "publishNotReadyAddresses": true }));
     let mut slices = BTreeMap::new();
-    run(&headless, "1 2!-", &mut slices);
-    assert_eq!(print(&slices), ": p1! p2!~-");
+    run(&headless, "1, 2 ready deleting", &mut slices);
+    assert_eq!(
+        print(&slices),
+        "ports [] endpoints [p1 ready, p2 ready serving terminating]"
+    );
     let slice = slices.values().next().unwrap();
     assert_eq!(slice["metadata"]["labels"]["service.kubernetes.io/headless"], "");
 }
@@ -205,9 +208,9 @@ fn a_pod_without_the_named_port_is_an_endpoint_without_ports() {
         let peers = service(json!({ "clusterIP": address, "ports": [port] }));
         let mut slices = BTreeMap::new();
         run(&peers, "", &mut slices);
-        assert_eq!(run(&peers, "1!", &mut slices), 1);
-        assert_eq!(print(&slices), ": p1!~");
-        assert_eq!(run(&peers, "1!", &mut slices), 0);
+        assert_eq!(run(&peers, "1 ready", &mut slices), 1);
+        assert_eq!(print(&slices), "ports [] endpoints [p1 ready serving]");
+        assert_eq!(run(&peers, "1 ready", &mut slices), 0);
     }
 }
 
@@ -215,16 +218,16 @@ fn a_pod_without_the_named_port_is_an_endpoint_without_ports() {
 fn a_service_that_is_being_deleted_keeps_its_slices_current_and_gets_no_new_ones() {
     let mut web = service(json!({}));
     let mut slices = BTreeMap::new();
-    run(&web, "1!", &mut slices);
+    run(&web, "1 ready", &mut slices);
     web.metadata.deletion_timestamp = Some(jiff::Timestamp::UNIX_EPOCH);
-    run(&web, "2!", &mut slices);
-    assert_eq!(print(&slices), "8080: p2!~");
-    assert_eq!(run(&web, "2!", &mut BTreeMap::new()), 0);
+    run(&web, "2 ready", &mut slices);
+    assert_eq!(print(&slices), "ports [8080] endpoints [p2 ready serving]");
+    assert_eq!(run(&web, "2 ready", &mut BTreeMap::new()), 0);
 }
 
 #[test]
 fn the_slices_of_an_earlier_service_are_replaced() {
-    for pods in ["", "1!"] {
+    for pods in ["", "1 ready"] {
         let mut web = service(json!({}));
         let mut slices = BTreeMap::new();
         run(&web, pods, &mut slices);
@@ -244,14 +247,20 @@ fn the_slices_of_an_earlier_service_are_replaced() {
 fn each_family_has_its_slice_and_a_slice_that_is_being_deleted_is_replaced() {
     let mut web = service(json!({ "ipFamilies": ["IPv4", "IPv6"] }));
     let mut slices = BTreeMap::new();
-    run(&web, "1!", &mut slices);
-    assert_eq!(print(&slices), "8080: p1!~ | :");
+    run(&web, "1 ready", &mut slices);
+    assert_eq!(
+        print(&slices),
+        "ports [8080] endpoints [p1 ready serving]; ports [] endpoints []"
+    );
     web.spec.ip_families.pop();
-    run(&web, "1!", &mut slices);
-    assert_eq!(print(&slices), "8080: p1!~");
+    run(&web, "1 ready", &mut slices);
+    assert_eq!(print(&slices), "ports [8080] endpoints [p1 ready serving]");
     slices.get_mut("s000").unwrap()["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
-    assert_eq!(run(&web, "1!", &mut slices), 1);
-    assert_eq!(print(&slices), "8080: p1!~ | 8080: p1!~");
+    assert_eq!(run(&web, "1 ready", &mut slices), 1);
+    assert_eq!(
+        print(&slices),
+        "ports [8080] endpoints [p1 ready serving]; ports [8080] endpoints [p1 ready serving]"
+    );
 }
 
 #[test]
@@ -309,11 +318,11 @@ fn each_subset_keeps_its_share_of_a_thousand_addresses() {
     let named = service(json!({ "ports": [{ "port": 80, "protocol": "TCP", "targetPort": "http" }] }));
 
     let words: String = (0..1250)
-        .map(|at| format!("{at}!:{} ", if at < 1000 { 81 } else { 82 }))
+        .map(|at| format!("{at} ready http={}, ", if at < 1000 { 81 } else { 82 }))
         .collect();
 
     let Some(subsets::EndpointsAction::Create(tree)) =
-        subsets::plan(&named, &pods(&(words + "1250:81")), None, None)
+        subsets::plan(&named, &pods(&(words + "1250 http=81")), None, None)
     else {
         panic!("no object")
     };
@@ -373,13 +382,13 @@ fn subsets_group_ports_with_the_same_addresses() {
 
     check(
         &two,
-        "1! 2 3!-",
+        "1 ready, 2, 3 ready deleting",
         json!([[["10.1.0.1"], ["10.1.0.2"], [8080, 8080]]]),
     );
 
     check(
         &two,
-        "1!:81 2!:82",
+        "1 ready http=81, 2 ready http=82",
         json!([
             [["10.1.0.1", "10.1.0.2"], [], [8080]],
             [["10.1.0.1"], [], [81]],
@@ -406,7 +415,7 @@ fn ports_and_pods_do_not_multiply() {
 
     for (numbers, expected) in [(1, (5000, 25)), (25, (100_000, 20))] {
         let pods: Vec<_> = (0..25)
-            .map(|at| pod(&format!("{at}!:{}", 1 + at % numbers)))
+            .map(|at| pod(&format!("{at} ready http={}", 1 + at % numbers)))
             .collect();
 
         let Some(subsets::EndpointsAction::Create(tree)) = subsets::plan(&service, &pods, None, None) else {

@@ -463,15 +463,15 @@ mod tests {
 
     use super::super::ownership::{FOREGROUND, ORPHAN};
     use super::*;
+    use crate::described::Described;
 
-    /// Each step is an object, followed by the expected work. An object is `UID`, `<OWNER` for each owner
-    /// (`<!OWNER` if it blocks the owner's deletion), `?` for a foreground deletion or `~` for an orphaning
-    /// one, and `@NAMESPACE`. `-UID` removes it.
+    /// Each step observes or removes an object, and has the objects that must be checked then. `blocks` names an owner whose
+    /// deletion the object blocks.
     fn check(steps: &[(&str, &str)]) {
         let mut graph = OwnerGraph::default();
 
         for (step, expect) in steps {
-            let found = match step.strip_prefix('-') {
+            let found = match step.strip_prefix("remove ") {
                 Some(uid) => graph.remove(uid),
                 None => graph.observe(item(step)),
             };
@@ -497,23 +497,32 @@ mod tests {
     }
 
     fn item(step: &str) -> GraphNode {
-        let (step, namespace) = step.split_once('@').unwrap_or((step, "a"));
+        let given = Described::new(step, &["owner", "blocks", "deleting", "namespace"]);
+        let uid = given.name;
+        let namespace = given.value("namespace").unwrap_or("a");
 
-        let deleting_with = [('?', FOREGROUND), ('~', ORPHAN)]
-            .into_iter()
-            .find(|(mark, _)| step.ends_with(*mark));
+        let finalizer = given.value("deleting").map(|policy| match policy {
+            "foreground" => FOREGROUND,
+            "orphan" => ORPHAN,
+            other => panic!("unknown policy {other}"),
+        });
 
-        let step = step.trim_end_matches(['?', '~']);
-        let mut parts = step.split('<');
-        let uid = parts.next().unwrap_or_default();
+        let mut owners: Vec<OwnerReference> = given.values("owner").into_iter().map(reference).collect();
+
+        for name in given.values("blocks") {
+            owners.push(OwnerReference {
+                block_owner_deletion: Some(true),
+                ..reference(name)
+            });
+        }
 
         let object = json!({"metadata": {
             "name": uid,
             "namespace": namespace,
             "uid": uid,
-            "finalizers": deleting_with.map(|(_, name)| name).into_iter().collect::<Vec<_>>(),
-            "deletionTimestamp": deleting_with.map(|_| "2026-01-01T00:00:00Z"),
-            "ownerReferences": parts.map(reference).collect::<Vec<_>>(),
+            "finalizers": finalizer.into_iter().collect::<Vec<_>>(),
+            "deletionTimestamp": finalizer.map(|_| "2026-01-01T00:00:00Z"),
+            "ownerReferences": owners,
         }});
 
         let kind = VersionedKind {
@@ -527,16 +536,14 @@ mod tests {
         )
     }
 
-    fn reference(part: &str) -> OwnerReference {
-        let name = part.trim_start_matches('!');
-
+    fn reference(name: &str) -> OwnerReference {
         OwnerReference {
             api_version: "v1".to_owned(),
             kind: "Thing".to_owned(),
             name: name.to_owned(),
             uid: name.to_owned(),
             controller: None,
-            block_owner_deletion: Some(part.starts_with('!')),
+            block_owner_deletion: Some(false),
         }
     }
 
@@ -544,63 +551,98 @@ mod tests {
     fn only_dependents_of_observed_and_lasting_owners_need_no_request() {
         let mut graph = OwnerGraph::default();
 
-        for owner in ["o", "p", "going?", "far@b", "gone"] {
+        for owner in ["o", "p", "going deleting=foreground", "far namespace=b", "gone"] {
             graph.observe(item(owner));
         }
 
         graph.add_absent(&reference("gone"), "a");
 
         let steps = [
-            "d<o",
-            "d<o<!p",
-            "d<o?",
+            "d owner=o",
+            "d owner=o blocks=p",
+            "d owner=o deleting=foreground",
             "d",
-            "d<o<unseen",
-            "d<going",
-            "d<far",
-            "d<gone",
+            "d owner=o owner=unseen",
+            "d owner=going",
+            "d owner=far",
+            "d owner=gone",
         ];
 
         let solid = steps
             .into_iter()
             .filter(|step| graph.solid_owners(&item(step)).is_some());
 
-        assert_eq!(solid.into_iter().collect::<Vec<_>>(), ["d<o", "d<o<!p"]);
+        assert_eq!(
+            solid.into_iter().collect::<Vec<_>>(),
+            ["d owner=o", "d owner=o blocks=p"]
+        );
     }
 
     #[test]
     fn dependents_are_checked_when_the_owner_is_deleted() {
         check(&[
             ("o", ""),
-            ("d<o", ""),
-            ("e<o", ""),
-            ("-o", "d e"),
-            ("-d", ""),
-            ("-e", ""),
+            ("d owner=o", ""),
+            ("e owner=o", ""),
+            ("remove o", "d e"),
+            ("remove d", ""),
+            ("remove e", ""),
         ]);
     }
 
     #[test]
     fn a_reference_to_an_unobserved_owner_is_checked_once() {
-        check(&[("d<o", "d"), ("d<o", ""), ("o", ""), ("-o", "d")]);
+        check(&[
+            ("d owner=o", "d"),
+            ("d owner=o", ""),
+            ("o", ""),
+            ("remove o", "d"),
+        ]);
     }
 
     #[test]
     fn foreground_deletion_checks_the_dependents_and_then_the_owner() {
-        check(&[("o", ""), ("d<!o", ""), ("o?", "d o"), ("o?", ""), ("-d", "o")]);
-        check(&[("o", ""), ("d<!o", ""), ("o?", "d o"), ("d<o", "o")]);
-        check(&[("o", ""), ("d<!o", ""), ("o?", "d o"), ("d", "o"), ("-o", "")]);
-        check(&[("o", ""), ("d<!o", ""), ("o?", "d o"), ("late<!o", "late")]);
+        check(&[
+            ("o", ""),
+            ("d blocks=o", ""),
+            ("o deleting=foreground", "d o"),
+            ("o deleting=foreground", ""),
+            ("remove d", "o"),
+        ]);
+        check(&[
+            ("o", ""),
+            ("d blocks=o", ""),
+            ("o deleting=foreground", "d o"),
+            ("d owner=o", "o"),
+        ]);
+        check(&[
+            ("o", ""),
+            ("d blocks=o", ""),
+            ("o deleting=foreground", "d o"),
+            ("d", "o"),
+            ("remove o", ""),
+        ]);
+        check(&[
+            ("o", ""),
+            ("d blocks=o", ""),
+            ("o deleting=foreground", "d o"),
+            ("late blocks=o", "late"),
+        ]);
     }
 
     #[test]
     fn orphaning_starts_once() {
-        check(&[("o", ""), ("d<o", ""), ("o~", "orphan:o"), ("o~", "")]);
+        check(&[
+            ("o", ""),
+            ("d owner=o", ""),
+            ("o deleting=orphan", "orphan:o"),
+            ("o deleting=orphan", ""),
+        ]);
     }
 
     #[test]
     fn an_owner_in_another_namespace_is_reported() {
-        check(&[("o@x", ""), ("d<o@y", "d wrong:d")]);
-        check(&[("d<o@y", "d"), ("o@x", "d wrong:d")]);
+        check(&[("o namespace=x", ""), ("d owner=o namespace=y", "d wrong:d")]);
+        check(&[("d owner=o namespace=y", "d"), ("o namespace=x", "d wrong:d")]);
     }
 }

@@ -8,52 +8,54 @@ use super::abandoned::is_abandoned;
 use super::plan::backoff::JobBackoff;
 use super::plan::index_limits::FAILURES;
 use super::plan::{FINALIZER, INDEX, JobPlan, JobView, NewJobPod, plan};
+use crate::described::{self, Described};
 use crate::views::Pod;
 use crate::views::batch::{Job, JobStatus};
 
 const NOW: &str = "2026-01-01T01:00:00Z";
 
-/// A pod from its name with marks: `+` succeeded, `-` failed, `?` pending (otherwise it is running),
-/// `~` being deleted, `.` without the finalizer, `#N` its index, `=N` its exit code,
-/// `^N` failures of the index before it.
-fn pod(word: &str) -> Pod {
-    let name: String = word.chars().take_while(char::is_ascii_alphabetic).collect();
+/// A pod is running unless its description names another phase. A `released` pod no longer has the finalizer.
+fn pod(text: &str) -> Pod {
+    let pod = Described::new(
+        text,
+        &[
+            "succeeded",
+            "failed",
+            "pending",
+            "deleting",
+            "released",
+            "index",
+            "exitCode",
+            "failuresBefore",
+        ],
+    );
+    let name = pod.name;
 
-    let after = |mark: char| -> Option<String> {
-        Some(
-            word.split_once(mark)?
-                .1
-                .chars()
-                .take_while(char::is_ascii_digit)
-                .collect(),
-        )
-    };
-
-    let has = |mark: char| word.contains(mark);
-
-    let phase = if has('+') {
+    let phase = if pod.is("succeeded") {
         "Succeeded"
-    } else if has('-') {
+    } else if pod.is("failed") {
         "Failed"
-    } else if has('?') {
+    } else if pod.is("pending") {
         "Pending"
     } else {
         "Running"
     };
 
-    let code = after('=').and_then(|code| code.parse::<i32>().ok()).unwrap_or(1);
+    let code: i32 = pod.value("exitCode").unwrap_or("1").parse().expect("a number");
     let end = json!({"terminated": {"exitCode": code, "finishedAt": "2026-01-01T00:30:00Z"}});
-    let mut annotations = after('#').map_or_else(|| json!({}), |index| json!({INDEX: index}));
+    let mut annotations = pod
+        .value("index")
+        .map_or_else(|| json!({}), |index| json!({INDEX: index}));
 
-    if let Some(failures) = after('^') {
+    if let Some(failures) = pod.value("failuresBefore") {
         annotations[FAILURES] = failures.into();
     }
 
     json_tree::from_value(json!({
         "metadata": {"name": name, "uid": name, "namespace": "n", "annotations": annotations,
-            "finalizers": if has('.') { json!([]) } else { json!([FINALIZER]) },
-            "deletionTimestamp": has('~').then_some("2026-01-01T00:59:00Z")},
-        "status": {"phase": phase, "containerStatuses": [{"name": "c", "state": if has('+') || has('-') { end } else { json!({}) }}]},
+            "finalizers": if pod.is("released") { json!([]) } else { json!([FINALIZER]) },
+            "deletionTimestamp": pod.is("deleting").then_some("2026-01-01T00:59:00Z")},
+        "status": {"phase": phase, "containerStatuses": [{"name": "c", "state": if pod.is("succeeded") || pod.is("failed") { end } else { json!({}) }}]},
     }))
     .expect("a pod")
 }
@@ -73,7 +75,7 @@ fn job(spec: Value, status: Value) -> Job {
 }
 
 fn step(job: &Job, pods: &str) -> JobPlan {
-    let pods: Vec<Pod> = pods.split_whitespace().map(pod).collect();
+    let pods: Vec<Pod> = described::each(pods).map(pod).collect();
 
     plan(&JobView {
         job,
@@ -83,24 +85,23 @@ fn step(job: &Job, pods: &str) -> JobPlan {
     })
 }
 
-/// A step as text: `+N` for created pods or `+#I` for an index, `-NAME` for a deletion, `!NAME` for a removed
-/// finalizer, and the true conditions.
+/// The actions of a step, and its true conditions. To release a pod is to remove its finalizer.
 fn print(step: &JobPlan) -> String {
     let mut words: Vec<String> = Vec::new();
     let plain = step.create.iter().filter(|new| new.index.is_none()).count();
 
     if plain > 0 {
-        words.push(format!("+{plain}"));
+        words.push(format!("create {plain}"));
     }
 
     words.extend(
         step.create
             .iter()
-            .filter_map(|new| new.index.map(|index| format!("+#{index}"))),
+            .filter_map(|new| new.index.map(|index| format!("create index {index}"))),
     );
 
-    words.extend(step.delete.iter().map(|(name, _)| format!("-{name}")));
-    words.extend(step.release.iter().map(|name| format!("!{name}")));
+    words.extend(step.delete.iter().map(|(name, _)| format!("delete {name}")));
+    words.extend(step.release.iter().map(|name| format!("release {name}")));
 
     let conditions = step
         .status
@@ -113,7 +114,7 @@ fn print(step: &JobPlan) -> String {
         reason => format!("{}:{reason}", condition.r#type),
     }));
 
-    words.join(" ")
+    words.join(", ")
 }
 
 fn check(spec: Value, pods: &str, expected: &str) {
@@ -122,25 +123,37 @@ fn check(spec: Value, pods: &str, expected: &str) {
 
 #[test]
 fn pods_are_created_until_enough_have_succeeded() {
-    check(json!({}), "", "+1");
-    check(json!({"parallelism": 3, "completions": 5}), "a", "+2");
+    check(json!({}), "", "create 1");
+    check(json!({"parallelism": 3, "completions": 5}), "a", "create 2");
 
     check(
         json!({"parallelism": 3, "completions": 5}),
-        "a+ b+ c+ d",
-        "+1 !a !b !c",
+        "a succeeded, b succeeded, c succeeded, d",
+        "create 1, release a, release b, release c",
     );
 
-    check(json!({"parallelism": 3, "completions": null}), "a b", "+1");
-    check(json!({"parallelism": 3, "completions": null}), "a+ b c", "!a");
-    check(json!({"parallelism": 1, "completions": 5}), "a b", "-a !a");
-    check(json!({"suspend": true}), "a", "-a !a Suspended:JobSuspended");
+    check(json!({"parallelism": 3, "completions": null}), "a, b", "create 1");
+    check(
+        json!({"parallelism": 3, "completions": null}),
+        "a succeeded, b, c",
+        "release a",
+    );
+    check(
+        json!({"parallelism": 1, "completions": 5}),
+        "a, b",
+        "delete a, release a",
+    );
+    check(
+        json!({"suspend": true}),
+        "a",
+        "delete a, release a, Suspended:JobSuspended",
+    );
 }
 
 #[test]
 fn a_pod_is_counted_in_three_writes_before_the_job_completes() {
-    let first = step(&job(json!({}), json!({})), "a+");
-    assert_eq!(print(&first), "!a SuccessCriteriaMet");
+    let first = step(&job(json!({}), json!({})), "a succeeded");
+    assert_eq!(print(&first), "release a, SuccessCriteriaMet");
 
     let uncounted = first
         .status
@@ -154,8 +167,8 @@ fn a_pod_is_counted_in_three_writes_before_the_job_completes() {
     );
 
     let status = |status: &JobStatus| json_tree::to_value(status).expect("plain data");
-    let second = step(&job(json!({}), status(&first.status)), "a+.");
-    assert_eq!(print(&second), "SuccessCriteriaMet Complete");
+    let second = step(&job(json!({}), status(&first.status)), "a succeeded released");
+    assert_eq!(print(&second), "SuccessCriteriaMet, Complete");
 
     assert_eq!(
         (second.status.succeeded, second.status.completion_time),
@@ -165,7 +178,7 @@ fn a_pod_is_counted_in_three_writes_before_the_job_completes() {
     assert_eq!(second.events.len(), 1);
 
     // The status was written, but the finalizer was not removed.
-    let again = step(&job(json!({}), status(&first.status)), "a+");
+    let again = step(&job(json!({}), status(&first.status)), "a succeeded");
     assert_eq!(again.status.succeeded, 0);
     assert_eq!(again.release, ["a"]);
 }
@@ -176,28 +189,35 @@ fn now() -> Timestamp {
 
 #[test]
 fn failures_cause_pauses_and_finally_fail_the_job() {
-    check(json!({}), "a-", "+1 !a");
+    check(json!({}), "a failed", "create 1, release a");
 
     check(
         json!({"backoffLimit": 0}),
-        "a- b",
-        "-b !a !b FailureTarget:BackoffLimitExceeded",
+        "a failed, b",
+        "delete b, release a, release b, FailureTarget:BackoffLimitExceeded",
     );
 
-    check(json!({"backoffLimit": 1}), "a-. b-", "+1 !b");
+    check(
+        json!({"backoffLimit": 1}),
+        "a failed released, b failed",
+        "create 1, release b",
+    );
     let failed = json!({"failed": 2, "conditions": [{"type": "FailureTarget", "status": "True", "reason": "BackoffLimitExceeded"}]});
-    let end = step(&job(json!({"backoffLimit": 1}), failed), "a-. b-.");
+    let end = step(
+        &job(json!({"backoffLimit": 1}), failed),
+        "a failed released, b failed released",
+    );
 
     assert_eq!(
         print(&end),
-        "FailureTarget:BackoffLimitExceeded Failed:BackoffLimitExceeded"
+        "FailureTarget:BackoffLimitExceeded, Failed:BackoffLimitExceeded"
     );
 
     let late = json!({"startTime": "2026-01-01T00:00:00Z"});
     let end = step(&job(json!({"activeDeadlineSeconds": 60}), late), "a");
-    assert_eq!(print(&end), "-a !a FailureTarget:DeadlineExceeded");
+    assert_eq!(print(&end), "delete a, release a, FailureTarget:DeadlineExceeded");
 
-    let mut recent = pod("a-");
+    let mut recent = pod("a failed");
 
     recent.status.container_statuses[0]
         .state
@@ -226,22 +246,22 @@ fn failures_cause_pauses_and_finally_fail_the_job() {
 #[test]
 fn each_index_succeeds_once() {
     let indexed = json!({"completionMode": "Indexed", "parallelism": 2, "completions": 4});
-    check(indexed.clone(), "", "+#0 +#1");
-    let done = step(&job(indexed.clone(), json!({})), "a#0+ b#1");
-    assert_eq!(print(&done), "+#2 !a");
+    check(indexed.clone(), "", "create index 0, create index 1");
+    let done = step(&job(indexed.clone(), json!({})), "a index=0 succeeded, b index=1");
+    assert_eq!(print(&done), "create index 2, release a");
 
     assert_eq!(
         (done.status.completed_indexes.as_str(), done.status.succeeded),
         ("0", 1)
     );
 
-    check(indexed, "a#0 b#0", "-b !b");
+    check(indexed, "a index=0, b index=0", "delete b, release b");
 
     let limited = json!({"completionMode": "Indexed", "parallelism": 4, "completions": 2, "backoffLimitPerIndex": 0,
         "backoffLimit": i32::MAX});
 
-    let failed = step(&job(limited, json!({})), "a#0- b#1");
-    assert_eq!(print(&failed), "!a");
+    let failed = step(&job(limited, json!({})), "a index=0 failed, b index=1");
+    assert_eq!(print(&failed), "release a");
     assert_eq!(failed.status.failed_indexes.as_deref(), Some("0"));
 }
 
@@ -250,8 +270,15 @@ fn the_last_failed_pod_of_an_index_stays_until_its_replacement_exists() {
     let limited = json!({"completionMode": "Indexed", "parallelism": 2, "completions": 2, "backoffLimitPerIndex": 2,
         "backoffLimit": i32::MAX});
 
-    let first = step(&job(limited.clone(), json!({})), "a#0-^1 b#1");
-    assert_eq!(print(&first), "+#0", "counted, but the finalizer stays");
+    let first = step(
+        &job(limited.clone(), json!({})),
+        "a index=0 failed failuresBefore=1, b index=1",
+    );
+    assert_eq!(
+        print(&first),
+        "create index 0",
+        "counted, but the finalizer stays"
+    );
     assert_eq!(first.create[0].failures, Some(2));
 
     assert_eq!(
@@ -262,13 +289,19 @@ fn the_last_failed_pod_of_an_index_stays_until_its_replacement_exists() {
         Some(0)
     );
 
-    let second = step(&job(limited.clone(), json!({})), "a#0-^1 b#1 c#0^2");
-    assert_eq!(print(&second), "!a");
-    let third = step(&job(limited.clone(), json!({})), "a#0-.^1 b#1 c#0-^2");
+    let second = step(
+        &job(limited.clone(), json!({})),
+        "a index=0 failed failuresBefore=1, b index=1, c index=0 failuresBefore=2",
+    );
+    assert_eq!(print(&second), "release a");
+    let third = step(
+        &job(limited.clone(), json!({})),
+        "a index=0 failed released failuresBefore=1, b index=1, c index=0 failed failuresBefore=2",
+    );
 
     assert_eq!(
         (print(&third).as_str(), third.status.failed_indexes.as_deref()),
-        ("!c", Some("0"))
+        ("release c", Some("0"))
     );
 
     // Ignored failures have their own counter, and each index has its own pause.
@@ -277,14 +310,17 @@ fn the_last_failed_pod_of_an_index_stays_until_its_replacement_exists() {
     ignoring["podFailurePolicy"] =
         json!({"rules": [{"action": "Ignore", "onExitCodes": {"operator": "In", "values": [42]}}]});
 
-    let ignored = step(&job(ignoring.clone(), json!({})), "a#0-=42^1 b#1");
+    let ignored = step(
+        &job(ignoring.clone(), json!({})),
+        "a index=0 failed exitCode=42 failuresBefore=1, b index=1",
+    );
 
     assert_eq!(
         (ignored.create[0].failures, ignored.create[0].ignored),
         (Some(1), Some(1))
     );
 
-    let mut recent = pod("a#0-^1");
+    let mut recent = pod("a index=0 failed failuresBefore=1");
 
     recent.status.container_statuses[0]
         .state
@@ -302,7 +338,7 @@ fn the_last_failed_pod_of_an_index_stays_until_its_replacement_exists() {
         now: now(),
     });
 
-    assert_eq!(print(&waiting), "+#1");
+    assert_eq!(print(&waiting), "create index 1");
 
     assert_eq!(
         waiting.wake_at,
@@ -320,16 +356,16 @@ fn policies_decide_about_failure_and_success() {
 
     check(
         on_codes("FailJob"),
-        "a-=42 b",
-        "-b !a !b FailureTarget:PodFailurePolicy",
+        "a failed exitCode=42, b",
+        "delete b, release a, release b, FailureTarget:PodFailurePolicy",
     );
 
-    check(on_codes("Ignore"), "a-=42", "+1 !a");
+    check(on_codes("Ignore"), "a failed exitCode=42", "create 1, release a");
 
     check(
         on_codes("Ignore"),
-        "a-=1",
-        "!a FailureTarget:BackoffLimitExceeded",
+        "a failed exitCode=1",
+        "release a, FailureTarget:BackoffLimitExceeded",
     );
 
     let policy = json!({"completionMode": "Indexed", "parallelism": 3, "completions": 3,
@@ -337,20 +373,20 @@ fn policies_decide_about_failure_and_success() {
 
     check(
         policy,
-        "a#1+ b#0 c#2",
-        "-b -c !a !b !c SuccessCriteriaMet:SuccessPolicy",
+        "a index=1 succeeded, b index=0, c index=2",
+        "delete b, delete c, release a, release b, release c, SuccessCriteriaMet:SuccessPolicy",
     );
 }
 
 #[test]
 fn the_replacement_policy_decides_when_a_deleted_pod_is_replaced() {
-    check(json!({}), "a~", "+1 !a");
-    check(json!({"podReplacementPolicy": "Failed"}), "a~", "");
+    check(json!({}), "a deleting", "create 1, release a");
+    check(json!({"podReplacementPolicy": "Failed"}), "a deleting", "");
 
     // Its node may have started it meanwhile, and it may still succeed.
     check(
         json!({"podReplacementPolicy": "Failed", "backoffLimit": 0}),
-        "a~?",
+        "a deleting pending",
         "",
     );
 }
@@ -380,7 +416,7 @@ fn a_pod_that_no_job_will_count_loses_its_finalizer() {
         is_abandoned(&pod, &jobs)
     };
 
-    assert!(is_abandoned(&pod("a"), &jobs) && !is_abandoned(&pod("a."), &jobs));
+    assert!(is_abandoned(&pod("a"), &jobs) && !is_abandoned(&pod("a released"), &jobs));
     assert!(owned("batch/v1", "gone", "gone") && owned("batch/v1", "finished", "finished"));
     assert!(owned("batch/v1", "running", "earlier") && !owned("batch/v1", "running", "running"));
     assert!(!owned("batch/v1", "external", "external") && !owned("example.com/v1", "gone", "gone"));
@@ -389,7 +425,7 @@ fn a_pod_that_no_job_will_count_loses_its_finalizer() {
 #[test]
 fn the_pods_with_the_least_progress_are_deleted() {
     let deleted = |spec: Value| {
-        let mut pods = [pod("a#0"), pod("b#0"), pod("c#0")];
+        let mut pods = [pod("a index=0"), pod("b index=0"), pod("c index=0")];
 
         for (pod, second) in pods.iter_mut().zip([2, 1, 3]) {
             pod.metadata.creation_timestamp = Timestamp::from_second(second).ok();
@@ -403,11 +439,14 @@ fn the_pods_with_the_least_progress_are_deleted() {
         }))
     };
 
-    assert_eq!(deleted(json!({"parallelism": 2, "completions": 5})), "-c !c");
+    assert_eq!(
+        deleted(json!({"parallelism": 2, "completions": 5})),
+        "delete c, release c"
+    );
 
     assert_eq!(
         deleted(json!({"completionMode": "Indexed", "parallelism": 3, "completions": 3})),
-        "-c -a !a !c"
+        "delete c, delete a, release a, release c"
     );
 }
 
@@ -415,7 +454,7 @@ fn the_pods_with_the_least_progress_are_deleted() {
 fn an_ignored_failure_causes_a_pause() {
     let rule = json!({"action": "Ignore", "onExitCodes": {"operator": "In", "values": [42]}});
     let job = job(json!({"podFailurePolicy": {"rules": [rule]}}), json!({}));
-    let failed = pod("a-=42");
+    let failed = pod("a failed exitCode=42");
 
     let at = |now: &str| {
         print(&plan(&JobView {
@@ -428,7 +467,7 @@ fn an_ignored_failure_causes_a_pause() {
 
     assert_eq!(
         [at("2026-01-01T00:30:09Z"), at("2026-01-01T00:30:10Z")],
-        ["!a", "+1 !a"]
+        ["release a", "create 1, release a"]
     );
 }
 
@@ -467,23 +506,26 @@ fn ranges_of_indexes_are_not_expanded() {
     let spec = json!({"completionMode": "Indexed", "parallelism": 2, "completions": i32::MAX,
         "successPolicy": {"rules": [{"succeededIndexes": "0-2147483646"}]}});
 
-    check(spec.clone(), "", "+#0 +#1");
+    check(spec.clone(), "", "create index 0, create index 1");
     let late = step(&job(spec, json!({"completedIndexes": "1-2147483645"})), "");
 
     assert_eq!(
         (print(&late).as_str(), late.status.succeeded),
-        ("+#0 +#2147483646", i32::MAX - 2)
+        ("create index 0, create index 2147483646", i32::MAX - 2)
     );
 }
 
 #[test]
 fn indexes_beyond_the_completions_are_dropped() {
     let spec = json!({"completionMode": "Indexed", "parallelism": 2, "completions": 2});
-    let step = step(&job(spec, json!({"completedIndexes": "0,3"})), "a#1 b#2 c#4-");
+    let step = step(
+        &job(spec, json!({"completedIndexes": "0,3"})),
+        "a index=1, b index=2, c index=4 failed",
+    );
 
     assert_eq!(
         (print(&step).as_str(), step.status.completed_indexes.as_str()),
-        ("-b !c !b", "0")
+        ("delete b, release c, release b", "0")
     );
 
     assert!(
@@ -502,13 +544,21 @@ fn a_rule_fails_an_index_and_too_many_failed_indexes_fail_the_job() {
     let spec = json!({"completionMode": "Indexed", "parallelism": 3, "completions": 3, "backoffLimitPerIndex": 5,
         "maxFailedIndexes": 1, "podFailurePolicy": {"rules": [rule]}});
 
-    check(spec.clone(), "a#0-=1 b#1 c#2", "+#0");
-    check(spec.clone(), "a#0-=2 b#1 c#2", "!a");
+    check(
+        spec.clone(),
+        "a index=0 failed exitCode=1, b index=1, c index=2",
+        "create index 0",
+    );
+    check(
+        spec.clone(),
+        "a index=0 failed exitCode=2, b index=1, c index=2",
+        "release a",
+    );
 
     check(
         spec,
-        "a#0-=2 b#1-=2 c#2",
-        "-c !a !b !c FailureTarget:MaxFailedIndexesExceeded",
+        "a index=0 failed exitCode=2, b index=1 failed exitCode=2, c index=2",
+        "delete c, release a, release b, release c, FailureTarget:MaxFailedIndexesExceeded",
     );
 }
 
@@ -523,10 +573,10 @@ fn a_rule_matches_the_type_and_status_of_a_condition() {
     );
 
     for (status, expected) in [
-        ("True", "+1 !a"),
-        ("False", "!a FailureTarget:BackoffLimitExceeded"),
+        ("True", "create 1, release a"),
+        ("False", "release a, FailureTarget:BackoffLimitExceeded"),
     ] {
-        let mut pod = pod("a-");
+        let mut pod = pod("a failed");
 
         pod.status.conditions =
             json_tree::from_value(json!([{"type": "DisruptionTarget", "status": status}]))
@@ -547,7 +597,7 @@ fn a_rule_matches_the_type_and_status_of_a_condition() {
 fn a_pod_that_a_client_deletes_causes_a_pause_and_one_that_the_job_deletes_does_not() {
     let job = job(json!({}), json!({}));
 
-    for (word, expected) in [("a~", "!a"), ("a~.", "+1")] {
+    for (word, expected) in [("a deleting", "release a"), ("a deleting released", "create 1")] {
         let pod = pod(word);
         let now = "2026-01-01T00:58:30Z".parse().expect("a time");
 
@@ -565,7 +615,11 @@ fn a_pod_that_a_client_deletes_causes_a_pause_and_one_that_the_job_deletes_does_
 
 #[test]
 fn a_pod_that_was_deleted_for_a_suspension_is_no_failure_of_its_index() {
-    for (limit, pod) in [(0, "a#0~."), (0, "a#0-~."), (1, "a#0-~.")] {
+    for (limit, pod) in [
+        (0, "a index=0 deleting released"),
+        (0, "a index=0 failed deleting released"),
+        (1, "a index=0 failed deleting released"),
+    ] {
         let resumed = step(
             &job(
                 json!({"completionMode": "Indexed", "backoffLimitPerIndex": limit}),
@@ -576,7 +630,7 @@ fn a_pod_that_was_deleted_for_a_suspension_is_no_failure_of_its_index() {
 
         assert_eq!(
             (print(&resumed).as_str(), resumed.status.failed_indexes.as_deref()),
-            ("+#0", Some(""))
+            ("create index 0", Some(""))
         );
 
         assert_eq!(resumed.create[0].failures, Some(0));

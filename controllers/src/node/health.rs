@@ -226,8 +226,8 @@ mod tests {
             .unwrap()
     }
 
-    /// Plans a node whose last report says `ready` and is `silent` seconds old. The result is `CONDITIONS |
-    /// TAINTS`, where the conditions are those that change.
+    /// Plans a node whose last report says `ready` and is `silent` seconds old. The result has only the
+    /// conditions that change.
     fn check(ready: &str, silent: i64, may_evict: bool, before: &[&str], expect: &str) {
         let taint = |text: &&str| {
             let (key, effect) = text.split_once(':').unwrap();
@@ -254,7 +254,7 @@ mod tests {
             .map(|c| c["type"].as_str().unwrap())
             .collect();
 
-        let taints = plan.taints.map_or("same".to_owned(), |taints| {
+        let taints = plan.taints.map_or("unchanged".to_owned(), |taints| {
             let words = taints
                 .iter()
                 .map(|t| format!("{}:{}", t.key.trim_start_matches("node.kubernetes.io/"), t.effect));
@@ -262,19 +262,22 @@ mod tests {
             words.collect::<Vec<String>>().join(" ")
         });
 
-        assert_eq!(format!("{} | {taints}", conditions.join(" ")), expect);
+        assert_eq!(
+            format!("conditions [{}], taints [{taints}]", conditions.join(" ")),
+            expect
+        );
     }
 
     #[test]
     fn missing_and_bad_reports_lead_to_conditions_and_taints() {
-        check("True", 10, true, &[], " | same");
+        check("True", 10, true, &[], "conditions [], taints [unchanged]");
 
         check(
             "True",
             50,
             true,
             &[],
-            "Ready MemoryPressure DiskPressure PIDPressure | unreachable:NoSchedule unreachable:NoExecute",
+            "conditions [Ready MemoryPressure DiskPressure PIDPressure], taints [unreachable:NoSchedule unreachable:NoExecute]",
         );
 
         check(
@@ -282,7 +285,7 @@ mod tests {
             50,
             false,
             &[],
-            "Ready MemoryPressure DiskPressure PIDPressure | unreachable:NoSchedule",
+            "conditions [Ready MemoryPressure DiskPressure PIDPressure], taints [unreachable:NoSchedule]",
         );
 
         check(
@@ -290,7 +293,7 @@ mod tests {
             55,
             true,
             &[],
-            " | unreachable:NoSchedule unreachable:NoExecute",
+            "conditions [], taints [unreachable:NoSchedule unreachable:NoExecute]",
         );
 
         check(
@@ -298,7 +301,7 @@ mod tests {
             60,
             true,
             &["unreachable:NoSchedule", "unreachable:NoExecute"],
-            "Ready MemoryPressure DiskPressure PIDPressure | same",
+            "conditions [Ready MemoryPressure DiskPressure PIDPressure], taints [unchanged]",
         );
 
         check(
@@ -306,7 +309,7 @@ mod tests {
             10,
             true,
             &["unreachable:NoExecute"],
-            " | not-ready:NoSchedule not-ready:NoExecute",
+            "conditions [], taints [not-ready:NoSchedule not-ready:NoExecute]",
         );
 
         check(
@@ -314,7 +317,7 @@ mod tests {
             10,
             true,
             &["unreachable:NoExecute", "not-ready:NoSchedule", "other:NoExecute"],
-            " | other:NoExecute",
+            "conditions [], taints [other:NoExecute]",
         );
     }
 }

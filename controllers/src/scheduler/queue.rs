@@ -529,11 +529,11 @@ mod tests {
     #[test]
     fn namespaces_share_the_work_within_a_priority() {
         let mut pending = SchedulingQueue::default();
-        let pods = "a1 a2 a3 a4 b1 b2 b3 b4 b5 c1 a!".split(' ');
+        let pods = "a1 a2 a3 a4 b1 b2 b3 b4 b5 c1 a-urgent".split(' ');
 
         for (uid, second) in pods.zip(0..) {
             let metadata = json!({ "uid": uid, "namespace": &uid[..1] });
-            let priority = i32::from(uid == "a!");
+            let priority = i32::from(uid == "a-urgent");
             let pod = json!({ "metadata": metadata, "spec": { "priority": priority } });
             pending.put(json_tree::from_value(pod).unwrap(), at(second));
         }
@@ -555,7 +555,7 @@ mod tests {
 
         assert_eq!(
             order.collect::<Vec<_>>().join(" "),
-            "a! b1 c1 a1 b2 b3 b4 b5 a2 a3 a4"
+            "a-urgent b1 c1 a1 b2 b3 b4 b5 a2 a3 a4"
         );
     }
 

@@ -6,6 +6,7 @@ use json_tree::{Value, json};
 
 use super::identity::{self, POD_NAME, REVISION};
 use super::plan::{StatefulSetAction, StatefulSetPlan, StatefulSetView, plan};
+use crate::described::{self, Described};
 use crate::views::{Pod, StatefulSet};
 
 const NOW: i64 = 1000;
@@ -14,8 +15,7 @@ fn time(second: i64) -> String {
     Timestamp::from_second(second).expect("a time").to_string()
 }
 
-/// A set from words: the number of replicas, then any of `parallel`, `ondelete`, `partition=N`, `max=N`, `start=N`,
-/// `ready=SECONDS`, `claims`, `templates=N`, `scaled` and `deleted` for claims that are deleted with the pod or the set.
+/// A set from its settings. `claims` gives it the claim template `data`, and `templates=N` gives it several.
 fn set(words: &str) -> StatefulSet {
     let mut spec =
         json!({ "updateStrategy": { "type": "RollingUpdate", "rollingUpdate": { "partition": 0 } } });
@@ -25,20 +25,21 @@ fn set(words: &str) -> StatefulSet {
         let number = || value.parse::<i32>().expect("a number");
 
         match name {
-            "parallel" => spec["podManagementPolicy"] = "Parallel".into(),
-            "ondelete" => spec["updateStrategy"] = json!({ "type": "OnDelete" }),
+            "Parallel" => spec["podManagementPolicy"] = "Parallel".into(),
+            "OnDelete" => spec["updateStrategy"] = json!({ "type": "OnDelete" }),
             "partition" => spec["updateStrategy"]["rollingUpdate"]["partition"] = number().into(),
-            "max" => spec["updateStrategy"]["rollingUpdate"]["maxUnavailable"] = number().into(),
+            "maxUnavailable" => spec["updateStrategy"]["rollingUpdate"]["maxUnavailable"] = number().into(),
             "start" => spec["ordinals"] = json!({ "start": number() }),
-            "ready" => spec["minReadySeconds"] = number().into(),
+            "minReadySeconds" => spec["minReadySeconds"] = number().into(),
             "claims" => spec["volumeClaimTemplates"] = json!([{ "metadata": { "name": "data" } }]),
             "templates" => {
                 let names = (0..number()).map(|at| json!({ "metadata": { "name": format!("data{at}") } }));
                 spec["volumeClaimTemplates"] = names.collect();
             }
-            "scaled" => spec["persistentVolumeClaimRetentionPolicy"]["whenScaled"] = "Delete".into(),
-            "deleted" => spec["persistentVolumeClaimRetentionPolicy"]["whenDeleted"] = "Delete".into(),
-            replicas => spec["replicas"] = replicas.parse::<i32>().expect("the replicas").into(),
+            "whenScaled" => spec["persistentVolumeClaimRetentionPolicy"]["whenScaled"] = value.into(),
+            "whenDeleted" => spec["persistentVolumeClaimRetentionPolicy"]["whenDeleted"] = value.into(),
+            "replicas" => spec["replicas"] = number().into(),
+            other => panic!("unknown word {other}"),
         }
     }
 
@@ -46,27 +47,29 @@ fn set(words: &str) -> StatefulSet {
     json_tree::from_value(json!({ "metadata": metadata, "spec": spec })).expect("a set")
 }
 
-/// A pod from its ordinal and marks: `!` ready, `?` pending, `~` being deleted, `x` failed, `'` of the new revision.
-fn pod(word: &str) -> Pod {
-    let digits: String = word.chars().take_while(char::is_ascii_digit).collect();
-    let has = |mark: char| word.contains(mark);
-    let name = format!("web-{digits}");
+/// A pod is named by its ordinal. An `updated` pod has the new revision.
+fn pod(text: &str) -> Pod {
+    let pod = Described::new(text, &["ready", "pending", "deleting", "failed", "updated"]);
+    let ordinal = pod.name;
+    let name = format!("web-{ordinal}");
 
-    let phase = match () {
-        () if has('x') => "Failed",
-        () if has('?') => "Pending",
-        () => "Running",
+    let phase = if pod.is("failed") {
+        "Failed"
+    } else if pod.is("pending") {
+        "Pending"
+    } else {
+        "Running"
     };
 
-    let ready = json!({ "type": "Ready", "status": if has('!') { "True" } else { "False" }, "lastTransitionTime": time(NOW - 10) });
+    let ready = json!({ "type": "Ready", "status": if pod.is("ready") { "True" } else { "False" }, "lastTransitionTime": time(NOW - 10) });
 
     let mut metadata = json!({
         "name": name,
-        "uid": format!("pod-{digits}"),
-        "labels": { POD_NAME: name, REVISION: if has('\'') { "new" } else { "old" } },
+        "uid": format!("pod-{ordinal}"),
+        "labels": { POD_NAME: name, REVISION: if pod.is("updated") { "new" } else { "old" } },
     });
 
-    if has('~') {
+    if pod.is("deleting") {
         metadata["deletionTimestamp"] = time(NOW).into();
     }
 
@@ -78,7 +81,7 @@ fn pod(word: &str) -> Pod {
 
 fn planned(words: &str, pods: &str, claims: &Value) -> StatefulSetPlan {
     let set = set(words);
-    let pods: Vec<Pod> = pods.split_whitespace().map(pod).collect();
+    let pods: Vec<Pod> = described::each(pods).map(pod).collect();
 
     let claim = |name: &str| {
         let metadata = claims.get(name)?.clone();
@@ -99,113 +102,184 @@ fn planned(words: &str, pods: &str, claims: &Value) -> StatefulSetPlan {
 fn shown(plan: &StatefulSetPlan) -> String {
     let texts = plan.actions.iter().map(|action| match action {
         StatefulSetAction::Create { ordinal, revision } => {
-            format!("+{ordinal}{}", if revision == "new" { "'" } else { "" })
+            let updated = if revision == "new" { " updated" } else { "" };
+            format!("create {ordinal}{updated}")
         }
         StatefulSetAction::Delete { name, .. } | StatefulSetAction::DeleteEnded { name, .. } => {
-            format!("-{}", &name["web-".len()..])
+            format!("delete {}", &name["web-".len()..])
         }
-        StatefulSetAction::CreateClaim { ordinal, .. } => format!("claim {ordinal}"),
+        StatefulSetAction::CreateClaim { ordinal, .. } => format!("create claim {ordinal}"),
         StatefulSetAction::SetClaimOwners { claim, owners, .. } => {
             let owners: Vec<&str> = owners.iter().map(|owner| owner.uid.as_str()).collect();
-            format!("{claim} of {}", owners.join(","))
+            format!("set owners of {claim} to [{}]", owners.join(","))
         }
         StatefulSetAction::Label { pod, .. } => format!("label {pod}"),
     });
 
-    texts.collect::<Vec<_>>().join(" ")
+    texts.collect::<Vec<_>>().join(", ")
 }
 
-/// `SET | PODS` and the expected actions: `+1` creates a pod, `+1'` one of the new revision, `-1` deletes one.
-fn check(given: &str, expect: &str) {
-    let (words, pods) = given.split_once('|').expect("a set and pods");
-    assert_eq!(shown(&planned(words, pods, &json!({}))), expect, "{given}");
+fn check(words: &str, pods: &str, expect: &str) {
+    assert_eq!(
+        shown(&planned(words, pods, &json!({}))),
+        expect,
+        "{words}; pods: {pods}"
+    );
 }
 
 #[test]
 fn ordered_pods_are_created_after_their_predecessors_are_ready() {
-    check("3 |", "+0'");
-    check("3 | 0'", "");
-    check("3 | 0'!", "+1'");
-    check("3 ready=60 | 0'!", "");
-    check("3 | 0'! 1'! 2'!", "");
-    check("3 | 0'! 2'!", "+1'");
-    check("2 start=5 | 5'!", "+6'");
-    check("2 start=1 | 0'! 1'! 2'!", "-0");
+    check("replicas=3", "", "create 0 updated");
+    check("replicas=3", "0 updated", "");
+    check("replicas=3", "0 updated ready", "create 1 updated");
+    check("replicas=3 minReadySeconds=60", "0 updated ready", "");
+    check(
+        "replicas=3",
+        "0 updated ready, 1 updated ready, 2 updated ready",
+        "",
+    );
+    check(
+        "replicas=3",
+        "0 updated ready, 2 updated ready",
+        "create 1 updated",
+    );
+    check("replicas=2 start=5", "5 updated ready", "create 6 updated");
+    check(
+        "replicas=2 start=1",
+        "0 updated ready, 1 updated ready, 2 updated ready",
+        "delete 0",
+    );
 }
 
 #[test]
 fn ordered_pods_are_deleted_from_the_highest() {
-    check("1 | 0'! 1'! 2'!", "-2");
-    check("1 | 0'! 1'! 2'!~", "");
-    check("1 | 0' 1'! 2'!", "");
+    check(
+        "replicas=1",
+        "0 updated ready, 1 updated ready, 2 updated ready",
+        "delete 2",
+    );
+    check(
+        "replicas=1",
+        "0 updated ready, 1 updated ready, 2 updated ready deleting",
+        "",
+    );
+    check("replicas=1", "0 updated, 1 updated ready, 2 updated ready", "");
 
     // The lowest unhealthy pod may be deleted, but not a healthy one that stands for it.
-    check("1 | 0'! 1'! 2'", "-2");
-    check("1 | 0'! 1' 2'!", "-2");
-    check("1 | 0'! 1' 2'", "");
-    check("0 | 0'!", "-0");
+    check(
+        "replicas=1",
+        "0 updated ready, 1 updated ready, 2 updated",
+        "delete 2",
+    );
+    check(
+        "replicas=1",
+        "0 updated ready, 1 updated, 2 updated ready",
+        "delete 2",
+    );
+    check("replicas=1", "0 updated ready, 1 updated, 2 updated", "");
+    check("replicas=0", "0 updated ready", "delete 0");
 }
 
 #[test]
 fn parallel_pods_do_not_wait() {
-    check("3 parallel |", "+0' +1' +2'");
-    check("3 parallel | 1'", "+0' +2'");
-    check("1 parallel | 0' 1' 2'! 3'~", "-2 -1");
+    check(
+        "replicas=3 Parallel",
+        "",
+        "create 0 updated, create 1 updated, create 2 updated",
+    );
+    check(
+        "replicas=3 Parallel",
+        "1 updated",
+        "create 0 updated, create 2 updated",
+    );
+    check(
+        "replicas=1 Parallel",
+        "0 updated, 1 updated, 2 updated ready, 3 updated deleting",
+        "delete 2, delete 1",
+    );
 
     check(
-        "600 parallel | 0'!",
+        "replicas=600 Parallel",
+        "0 updated ready",
         &(1..=500)
-            .map(|at| format!("+{at}'"))
+            .map(|at| format!("create {at} updated"))
             .collect::<Vec<_>>()
-            .join(" "),
+            .join(", "),
     );
 }
 
 #[test]
 fn ended_pods_are_replaced() {
-    check("2 | 0'x 1'!", "-0");
-    check("2 | 0'x~ 1'!", "");
-    check("2 parallel | 0'x 1'x", "-0 -1");
+    check("replicas=2", "0 updated failed, 1 updated ready", "delete 0");
+    check("replicas=2", "0 updated failed deleting, 1 updated ready", "");
+    check(
+        "replicas=2 Parallel",
+        "0 updated failed, 1 updated failed",
+        "delete 0, delete 1",
+    );
 }
 
 #[test]
 fn an_update_replaces_the_highest_old_pod() {
-    check("3 | 0! 1! 2!", "-2");
-    check("3 | 0! 1! 2'!", "-1");
-    check("3 | 0! 1! 2'", "");
-    check("3 | 0! 1! 2~", "");
-    check("3 parallel | 0! 1! 2'", "");
+    check("replicas=3", "0 ready, 1 ready, 2 ready", "delete 2");
+    check("replicas=3", "0 ready, 1 ready, 2 updated ready", "delete 1");
+    check("replicas=3", "0 ready, 1 ready, 2 updated", "");
+    check("replicas=3", "0 ready, 1 ready, 2 deleting", "");
+    check("replicas=3 Parallel", "0 ready, 1 ready, 2 updated", "");
 
     // An old pod is replaced even if it is not ready.
-    check("3 parallel | 0! 1! 2", "-2");
-    check("3 | 0! 1! 2", "");
-    check("3 ondelete | 0! 1! 2!", "");
-    check("3 ondelete | 0! 2!", "+1'");
+    check("replicas=3 Parallel", "0 ready, 1 ready, 2", "delete 2");
+    check("replicas=3", "0 ready, 1 ready, 2", "");
+    check("replicas=3 OnDelete", "0 ready, 1 ready, 2 ready", "");
+    check("replicas=3 OnDelete", "0 ready, 2 ready", "create 1 updated");
 }
 
 #[test]
 fn pods_below_the_partition_keep_their_revision() {
-    check("3 partition=2 | 0! 1! 2!", "-2");
-    check("3 partition=2 | 0! 1! 2'!", "");
-    check("3 partition=2 | 1! 2'!", "+0");
-    check("3 partition=2 | 0! 1!", "+2'");
-    check("3 partition=2 start=4 | 4! 5! 6!", "-6");
-    check("3 partition=9 | 0! 1! 2!", "");
+    check("replicas=3 partition=2", "0 ready, 1 ready, 2 ready", "delete 2");
+    check("replicas=3 partition=2", "0 ready, 1 ready, 2 updated ready", "");
+    check("replicas=3 partition=2", "1 ready, 2 updated ready", "create 0");
+    check("replicas=3 partition=2", "0 ready, 1 ready", "create 2 updated");
+    check(
+        "replicas=3 partition=2 start=4",
+        "4 ready, 5 ready, 6 ready",
+        "delete 6",
+    );
+    check("replicas=3 partition=9", "0 ready, 1 ready, 2 ready", "");
 }
 
 #[test]
 fn more_pods_may_be_unavailable() {
-    check("4 max=2 | 0! 1! 2! 3!", "-3 -2");
-    check("4 max=2 parallel | 0! 1! 2! 3'", "-2");
-    check("4 max=2 parallel | 0! 1! 2' 3'", "");
-    check("4 max=3 partition=3 | 0! 1! 2! 3!", "-3");
+    check(
+        "replicas=4 maxUnavailable=2",
+        "0 ready, 1 ready, 2 ready, 3 ready",
+        "delete 3, delete 2",
+    );
+    check(
+        "replicas=4 maxUnavailable=2 Parallel",
+        "0 ready, 1 ready, 2 ready, 3 updated",
+        "delete 2",
+    );
+    check(
+        "replicas=4 maxUnavailable=2 Parallel",
+        "0 ready, 1 ready, 2 updated, 3 updated",
+        "",
+    );
+    check(
+        "replicas=4 maxUnavailable=3 partition=3",
+        "0 ready, 1 ready, 2 ready, 3 ready",
+        "delete 3",
+    );
 }
 
 #[test]
 fn claims_are_created_and_deleted_with_their_owners() {
-    let check = |given: &str, claims: Value, expect: &str| {
-        let (words, pods) = given.split_once('|').expect("a set and pods");
-        assert_eq!(shown(&planned(words, pods, &claims)), expect, "{given}");
+    let check = |words: &str, pods: &str, claims: Value, expect: &str| {
+        assert_eq!(
+            shown(&planned(words, pods, &claims)),
+            expect,
+            "{words}; pods: {pods}"
+        );
     };
 
     let owned = |kind: &str, name: &str, uid: &str| {
@@ -213,92 +287,123 @@ fn claims_are_created_and_deleted_with_their_owners() {
         json!({ "ownerReferences": [{ "apiVersion": version, "kind": kind, "name": name, "uid": uid, "controller": true, "blockOwnerDeletion": true }] })
     };
 
-    check("1 claims |", json!({}), "claim 0 +0'");
-    check("1 claims |", json!({ "data-web-0": {} }), "+0'");
-    check("1 claims | 0'?", json!({}), "claim 0");
+    check(
+        "replicas=1 claims",
+        "",
+        json!({}),
+        "create claim 0, create 0 updated",
+    );
+    check(
+        "replicas=1 claims",
+        "",
+        json!({ "data-web-0": {} }),
+        "create 0 updated",
+    );
+    check(
+        "replicas=1 claims",
+        "0 updated pending",
+        json!({}),
+        "create claim 0",
+    );
 
     check(
-        "1 claims |",
+        "replicas=1 claims",
+        "",
         json!({ "data-web-0": { "deletionTimestamp": time(NOW) } }),
         "",
     );
 
-    check("1 claims | 0'!", json!({ "data-web-0": {} }), "");
-
     check(
-        "1 claims deleted | 0'!",
+        "replicas=1 claims",
+        "0 updated ready",
         json!({ "data-web-0": {} }),
-        "data-web-0 of set",
+        "",
     );
 
     check(
-        "1 claims deleted | 0'!",
+        "replicas=1 claims whenDeleted=Delete",
+        "0 updated ready",
+        json!({ "data-web-0": {} }),
+        "set owners of data-web-0 to [set]",
+    );
+
+    check(
+        "replicas=1 claims whenDeleted=Delete",
+        "0 updated ready",
         json!({ "data-web-0": owned("StatefulSet", "web", "set") }),
         "",
     );
 
     check(
-        "1 claims | 0'!",
+        "replicas=1 claims",
+        "0 updated ready",
         json!({ "data-web-0": owned("StatefulSet", "web", "set") }),
-        "data-web-0 of ",
+        "set owners of data-web-0 to []",
     );
 
     check(
-        "1 claims deleted | 0'!",
+        "replicas=1 claims whenDeleted=Delete",
+        "0 updated ready",
         json!({ "data-web-0": owned("StatefulSet", "web", "earlier") }),
         "",
     );
 
     check(
-        "0 claims scaled | 0'!",
+        "replicas=0 claims whenScaled=Delete",
+        "0 updated ready",
         json!({ "data-web-0": {} }),
-        "data-web-0 of pod-0 -0",
+        "set owners of data-web-0 to [pod-0], delete 0",
     );
 
     check(
-        "0 claims scaled | 0'!",
+        "replicas=0 claims whenScaled=Delete",
+        "0 updated ready",
         json!({ "data-web-0": owned("Pod", "web-0", "pod-0") }),
-        "-0",
+        "delete 0",
     );
 
     // The claim of the deleted pod must be gone before the next pod of this name uses it.
     check(
-        "1 claims scaled |",
+        "replicas=1 claims whenScaled=Delete",
+        "",
         json!({ "data-web-0": owned("Pod", "web-0", "pod-0") }),
         "",
     );
 
     check(
-        "1 claims deleted | 0'!",
+        "replicas=1 claims whenDeleted=Delete",
+        "0 updated ready",
         json!({ "data-web-0": owned("Volume", "x", "x") }),
         "",
     );
 
     // The policy does not wait for the pod or its predecessors to be ready.
     check(
-        "1 claims deleted | 0'?",
+        "replicas=1 claims whenDeleted=Delete",
+        "0 updated pending",
         json!({ "data-web-0": {} }),
-        "data-web-0 of set",
+        "set owners of data-web-0 to [set]",
     );
 
     check(
-        "2 claims | 0' 1'!",
+        "replicas=2 claims",
+        "0 updated, 1 updated ready",
         json!({ "data-web-1": owned("StatefulSet", "web", "set") }),
-        "data-web-1 of ",
+        "set owners of data-web-1 to []",
     );
 
     // A pod that is wanted again gives up its claim before it is replaced.
     check(
-        "1 claims scaled | 0'x",
+        "replicas=1 claims whenScaled=Delete",
+        "0 updated failed",
         json!({ "data-web-0": owned("Pod", "web-0", "pod-0") }),
-        "data-web-0 of  -0",
+        "set owners of data-web-0 to [], delete 0",
     );
 }
 
 #[test]
 fn the_status_follows_the_update() {
-    let status = |given: &str| {
-        let (words, pods) = given.split_once('|').expect("a set and pods");
+    let status = |words: &str, pods: &str| {
         let status = planned(words, pods, &json!({})).status;
 
         let counts = [
@@ -312,24 +417,36 @@ fn the_status_follows_the_update() {
         (counts, status.current_revision)
     };
 
-    assert_eq!(status("3 | 0! 1! 2'"), ([3, 2, 2, 2, 1], "old".to_owned()));
+    assert_eq!(
+        status("replicas=3", "0 ready, 1 ready, 2 updated"),
+        ([3, 2, 2, 2, 1], "old".to_owned())
+    );
 
     // The deletion of an old pod counts at once.
-    assert_eq!(status("3 | 0! 1! 2!"), ([3, 3, 3, 2, 0], "old".to_owned()));
+    assert_eq!(
+        status("replicas=3", "0 ready, 1 ready, 2 ready"),
+        ([3, 3, 3, 2, 0], "old".to_owned())
+    );
 
     assert_eq!(
-        status("2 ready=60 | 0'! 1'!"),
+        status(
+            "replicas=2 minReadySeconds=60",
+            "0 updated ready, 1 updated ready"
+        ),
         ([2, 2, 0, 2, 2], "new".to_owned())
     );
 
-    assert_eq!(status("2 | 0'! 1'!"), ([2, 2, 2, 2, 2], "new".to_owned()));
-    let plan = planned("1 ready=60", "0'!", &json!({}));
+    assert_eq!(
+        status("replicas=2", "0 updated ready, 1 updated ready"),
+        ([2, 2, 2, 2, 2], "new".to_owned())
+    );
+    let plan = planned("replicas=1 minReadySeconds=60", "0 updated ready", &json!({}));
     assert_eq!(plan.wake_at, Timestamp::from_second(NOW + 50).ok());
 }
 
 #[test]
 fn a_pod_has_a_stable_identity() {
-    let set = set("1 claims");
+    let set = set("replicas=1 claims");
 
     let tree = json!({ "spec": { "serviceName": "db", "template": {
         "metadata": { "labels": { "app": "web" } },
@@ -373,14 +490,14 @@ fn a_pod_has_a_stable_identity() {
 #[test]
 fn a_step_is_small_however_large_the_set_is() {
     assert_eq!(
-        planned("2147483647 parallel start=2147483647", "", &json!({}))
+        planned("replicas=2147483647 Parallel start=2147483647", "", &json!({}))
             .actions
             .len(),
         500
     );
 
     assert_eq!(
-        planned("2147483647 parallel templates=2000", "", &json!({}))
+        planned("replicas=2147483647 Parallel templates=2000", "", &json!({}))
             .actions
             .len(),
         3 * 2001
@@ -405,19 +522,19 @@ fn a_claim_that_is_being_deleted_or_has_another_controller_is_reported() {
     };
 
     assert_eq!(
-        reasons("1 claims", json!({ "deletionTimestamp": time(NOW) })),
+        reasons("replicas=1 claims", json!({ "deletionTimestamp": time(NOW) })),
         ["FailedCreate"]
     );
 
     let owned = |uid: &str| json!({ "ownerReferences": [{ "apiVersion": "v1", "kind": "K", "name": "k", "uid": uid, "controller": true }] });
 
     assert_eq!(
-        reasons("1 claims deleted", owned("other")),
+        reasons("replicas=1 claims whenDeleted=Delete", owned("other")),
         ["ConflictingController"]
     );
 
     assert!(
-        reasons("1 claims", owned("other")).is_empty()
-            && reasons("1 claims deleted", owned("set")).is_empty()
+        reasons("replicas=1 claims", owned("other")).is_empty()
+            && reasons("replicas=1 claims whenDeleted=Delete", owned("set")).is_empty()
     );
 }

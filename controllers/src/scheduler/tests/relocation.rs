@@ -3,7 +3,8 @@
 use super::*;
 use crate::scheduler::relocation::PodRelocation;
 
-/// Each pod is `NODE` if it stays, `NODE>NODE` if another move takes it, and `NODE>?` if it needs a node. Returns those that fit.
+/// Each pod is given by its node. It stays there, or another move takes it `to` a node, or it needs one (`to anywhere`).
+/// Returns the nodes that fit.
 fn fitting(spec: &Value, pods: &str) -> String {
     let mut nodes = vec!["a1", "a2", "b1"];
     let mut snapshot = SchedulerSnapshot::default();
@@ -17,8 +18,8 @@ fn fitting(spec: &Value, pods: &str) -> String {
         arriving: Vec::new(),
     };
 
-    for (number, word) in pods.split(' ').enumerate() {
-        let (from, to) = word.split_once('>').unwrap_or((word, ""));
+    for (number, word) in pods.split(", ").enumerate() {
+        let (from, to) = word.split_once(" to ").unwrap_or((word, ""));
         let mut spec = spec.clone();
 
         merge(
@@ -31,7 +32,7 @@ fn fitting(spec: &Value, pods: &str) -> String {
 
         match to {
             "" => {}
-            "?" => relocation.pods.push(pod),
+            "anywhere" => relocation.pods.push(pod),
             _ => relocation.arriving.push((pod, to.to_owned())),
         }
     }
@@ -51,14 +52,20 @@ fn a_pod_avoids_its_peers_but_not_itself() {
         json!({"affinity": {"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": terms}}})
     };
 
-    assert_eq!(fitting(&apart("kubernetes.io/hostname"), "a1>? a2"), "a1 b1");
-    assert_eq!(fitting(&apart("kubernetes.io/hostname"), "a1>? a2>b1"), "a1 a2");
-    assert_eq!(fitting(&apart("zone"), "a1>? b1"), "a1 a2");
+    assert_eq!(
+        fitting(&apart("kubernetes.io/hostname"), "a1 to anywhere, a2"),
+        "a1 b1"
+    );
+    assert_eq!(
+        fitting(&apart("kubernetes.io/hostname"), "a1 to anywhere, a2 to b1"),
+        "a1 a2"
+    );
+    assert_eq!(fitting(&apart("zone"), "a1 to anywhere, b1"), "a1 a2");
 }
 
 #[test]
 fn pods_that_move_at_one_time_need_the_sum_of_their_requests() {
-    assert_eq!(fitting(&cpu("2"), "a1>? a2"), "a1 a2 b1");
-    assert_eq!(fitting(&cpu("2"), "a1>? a1>? a2"), "a1 b1");
-    assert_eq!(fitting(&cpu("2"), "a1>? a1>a2 a2"), "a1 b1");
+    assert_eq!(fitting(&cpu("2"), "a1 to anywhere, a2"), "a1 a2 b1");
+    assert_eq!(fitting(&cpu("2"), "a1 to anywhere, a1 to anywhere, a2"), "a1 b1");
+    assert_eq!(fitting(&cpu("2"), "a1 to anywhere, a1 to a2, a2"), "a1 b1");
 }
