@@ -2,7 +2,7 @@
 //!
 //! Each set of data on a node is a [`Dataset`] with an id of its own. The PersistentVolume names one set on one node, and only
 //! that one is served to pods. A move, a restore and a clone fill a new set, and then change the volume in one write, so that a
-//! crash leaves either the old data or the new. Data that no volume names is removed only on an explicit order.
+//! crash leaves either the old data or the new. Data that no volume names is removed only on an explicit volume command.
 
 use json_tree::{Value, json};
 use serde::{Deserialize, Serialize};
@@ -12,18 +12,18 @@ use crate::directories::{self, HOSTNAME, ROOT, annotation};
 use crate::ids::{DatasetId, VolumeName};
 use crate::tree::{remove, set, str_at};
 
-/// The setting of the cluster that makes new volumes copies of the type `local` with a size, and its default.
+/// The setting of the cluster that gives new volumes a dataset, the type `local` and a size, and its default.
 pub const SETTING: (&str, &str) = ("sized-volumes", "false");
-/// Annotation of a Node, a [`VolumeSpace`] in JSON. Only a node that has it can hold copies and execute orders.
+/// Annotation of a Node, a [`VolumeSpace`] in JSON. Only a node that has it can hold datasets and execute volume commands.
 pub const SPACE: &str = "kontiki.local/volume-space";
 /// Annotation of a Node: the volumes that are directories and hold more than their size, as `NAME=BYTES` separated by commas.
 pub const OVERSIZED: &str = "kontiki.local/oversized-volumes";
-/// Annotation of a Node: the images in which writes fail or are about to, as `NAME=bytes:SIZE` or `NAME=inodes:SIZE` separated
-/// by commas.
+/// Annotation of a Node: the volume files in which writes fail or are about to, as `NAME=bytes:SIZE` or `NAME=inodes:SIZE`
+/// separated by commas.
 pub const FULL: &str = "kontiki.local/full-volumes";
 /// Annotation of a Node: why the disk with its volumes is missing. Its other annotations about volumes then stay as they were.
 pub const MISSING_DISK: &str = "kontiki.local/missing-volume-disk";
-/// Annotation of a Node: the complete copies that it keeps although their volume names another copy or node, or is gone, as
+/// Annotation of a Node: the complete datasets that it keeps although their volume names another dataset or node, or is gone, as
 /// results of [`Dataset::directory`] separated by commas.
 pub const STRAY: &str = "kontiki.local/stray-copies";
 /// Annotation of a Node, `NAME/BYTES`: the volume that was enlarged last. A node cannot watch claims, so a change makes it look.
@@ -40,9 +40,9 @@ pub const RECOVER: &str = "recoverFromBackup";
 /// Parameter of a StorageClass, and annotation of its volumes with the prefix `kontiki.local/`: `ext4`, `xfs` or `directory`.
 pub const FILE_SYSTEM: (&str, &str) = ("fsType", "kontiki.local/fs-type");
 
-/// The id of the copy that a volume gets when it is provisioned.
+/// The id of the dataset that a volume gets when it is provisioned.
 pub const FIRST: &str = "first";
-/// The files of a copy, below its directory.
+/// The files of a dataset, below its directory.
 const FILES: &str = "mount/data";
 
 /// One set of data of a volume on a node.
@@ -50,7 +50,7 @@ const FILES: &str = "mount/data";
 pub struct Dataset {
     /// The name of the PersistentVolume.
     pub volume: VolumeName,
-    /// The id of the copy. `None` is the directory of a volume of the type hostPath, all of which belongs to its pods.
+    /// The id of the dataset. `None` is the directory of a volume of the type hostPath, all of which belongs to its pods.
     pub copy: Option<DatasetId>,
 }
 
@@ -61,7 +61,7 @@ pub struct VolumeSpace {
     /// The sum of sizes that the volumes of the node may have, including those that exist. It changes only when other files
     /// take or free a considerable part of the disk.
     pub bytes: u64,
-    /// Whether the node can mount images. Otherwise its copies are directories without a limit.
+    /// Whether the node can mount volume files. Otherwise its datasets are directories without a limit.
     pub has_images: bool,
     /// Whether [`SETTING`] is off. New volumes are then directories, which need not fit `bytes`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -123,7 +123,7 @@ impl Dataset {
         }
     }
 
-    /// Makes a volume name this copy on the node with this value of the host name label.
+    /// Makes a volume name this dataset on the node with this value of the host name label.
     pub fn assign(&self, volume: &mut Value, hostname: &str) {
         let path = format!("{ROOT}/{}", self.files());
 

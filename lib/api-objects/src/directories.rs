@@ -82,7 +82,7 @@ pub fn is_name(name: &str) -> bool {
     name.starts_with("pvc-") && is_plain(name)
 }
 
-/// The name of the directory in [`ROOT`] of a volume of the type hostPath. `copies::Dataset::of` accepts all built-in volumes.
+/// The name of the directory in [`ROOT`] of a volume of the type hostPath. `datasets::Dataset::of` accepts all built-in volumes.
 pub fn directory(volume: &Value) -> Option<&str> {
     let name = str_at(volume, "metadata.name");
     let is_there = str_at(volume, "spec.hostPath.path") == format!("{ROOT}/{name}");

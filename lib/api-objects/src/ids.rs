@@ -1,5 +1,5 @@
 //! The ids in the life of a volume. All are texts of similar form, so each has a type: the name of a volume in the place of a
-//! copy would address other data, and does not compile.
+//! dataset would address other data, and does not compile.
 
 use serde::{Deserialize, Serialize};
 
@@ -49,7 +49,7 @@ id! {
 }
 
 id! {
-    /// Tells the sets of data of one volume apart; see [`crate::copies`].
+    /// Tells the sets of data of one volume apart; see [`crate::datasets`].
     DatasetId
 }
 

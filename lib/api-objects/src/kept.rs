@@ -1,6 +1,6 @@
-//! The copies that a node keeps after their volume was deleted or got another copy, as a source for a restore.
+//! The datasets that a node keeps after their volume was deleted or got another dataset, as a source for a restore.
 //!
-//! Such a copy has the data of every moment from its last change until it was set aside. The volume records which copies it
+//! Such a dataset has the data of every moment from its last change until it was set aside. The volume records which datasets it
 //! has had, and the list of a node only confirms them, so a node cannot attract a volume by listing it.
 
 use jiff::Timestamp;
@@ -16,12 +16,12 @@ pub const COPIES: &str = "kontiki.local/kept-copies";
 /// Annotation of a volume: [`DatasetLineage::former`] in JSON.
 pub const FORMER: &str = "kontiki.local/former-copies";
 
-/// Copies in [`COPIES`]. They add about 7 KiB to the Node object.
+/// Datasets in [`COPIES`]. They add about 7 KiB to the Node object.
 const LISTED_MAX: usize = 100;
-/// Copies in [`FORMER`]: enough for a search for the right moment. They add about 5 KiB to the volume.
+/// Datasets in [`FORMER`]: enough for a search for the right moment. They add about 5 KiB to the volume.
 const FORMER_MAX: usize = 32;
 
-/// One copy of a volume on one host.
+/// One dataset of a volume on one host.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct HostDataset {
     /// The host name label of the node.
@@ -30,29 +30,29 @@ pub struct HostDataset {
     pub copy: Option<DatasetId>,
 }
 
-/// The copies that one version of a volume has had.
+/// The datasets that one version of a volume has had.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DatasetLineage {
-    /// The copy that it names.
+    /// The dataset that it names.
     pub named: HostDataset,
     /// The earlier ones, the newest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub former: Vec<FormerDataset>,
 }
 
-/// A copy that a move, a restore or a recovery has replaced.
+/// A dataset that a move, a restore or a recovery has replaced.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct FormerDataset {
     /// Where it was.
     #[serde(flatten)]
     pub at: HostDataset,
-    /// When the volume switched to the next copy.
+    /// When the volume switched to the next dataset.
     pub until: Timestamp,
-    /// The instant whose data the next copy began with. `None` after a move, which loses nothing.
+    /// The instant whose data the next dataset began with. `None` after a move, which loses nothing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rewound_to: Option<Timestamp>,
-    /// A restore of this revision gives the volume this copy back, with all that was written to it.
+    /// A restore of this revision gives the volume this dataset back, with all that was written to it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub undo_revision: Option<u64>,
 }
@@ -72,7 +72,7 @@ impl DatasetLineage {
     }
 }
 
-/// Adds the newest of the former copies to a volume.
+/// Adds the newest of the former datasets to a volume.
 pub fn record_former(volume: &mut Value, newest: FormerDataset) {
     let all: Vec<_> = [newest]
         .into_iter()
@@ -89,7 +89,7 @@ fn former(volume: &Value) -> Vec<FormerDataset> {
         .unwrap_or_default()
 }
 
-/// The value of [`COPIES`] for copies with the times of their last changes, the newest first.
+/// The value of [`COPIES`] for datasets with the times of their last changes, the newest first.
 pub fn listing<'a>(kept: impl Iterator<Item = (&'a Dataset, Timestamp)>) -> Option<String> {
     let item = |(place, changed): (&Dataset, Timestamp)| {
         format!("{}={}", place.directory(), changed.as_millisecond())
@@ -99,7 +99,7 @@ pub fn listing<'a>(kept: impl Iterator<Item = (&'a Dataset, Timestamp)>) -> Opti
     (!items.is_empty()).then(|| items.join(","))
 }
 
-/// The time after which no file of a copy has changed; `None` if the node does not list it.
+/// The time after which no file of a dataset has changed; `None` if the node does not list it.
 pub fn last_change(node: &Value, place: &Dataset) -> Option<Timestamp> {
     let prefix = format!("{}=", place.directory());
 
@@ -110,7 +110,7 @@ pub fn last_change(node: &Value, place: &Dataset) -> Option<Timestamp> {
     Timestamp::from_millisecond(milliseconds.parse().ok()?).ok()
 }
 
-/// Whether a node has a copy that was replaced while the node was away.
+/// Whether a node has a dataset that was replaced while the node was away.
 pub fn is_stray(node: &Value, place: &Dataset) -> bool {
     let directory = place.directory();
     annotation(node, STRAY).is_some_and(|all| all.split(',').any(|one| one == directory))

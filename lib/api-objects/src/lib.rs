@@ -1,7 +1,19 @@
-//! Rules about API objects on which the API server, the controllers and the node agent must agree: access to fields by
-//! path, label and node selectors, the resources of a pod, and the annotations of the built-in volumes.
+//! Rules about API objects on which the API server, the controllers and the node agent must agree.
 //!
-//! Every function is pure. The defaults and the validation of a kind belong to the crate `kinds`.
+//! Every function is pure. The defaults and the validation of a kind belong to the crate `kinds`. Start with [`tree`], through
+//! which most other modules read and change objects.
+//!
+//! | Modules | Responsibility |
+//! |---|---|
+//! | [`tree`] | reads and sets the fields of an object by their paths |
+//! | [`selector`], [`node_affinity`] | match labels and nodes against selectors |
+//! | [`pod_resources`], [`unschedulable`] | what a pod requests, and why it has no node |
+//! | [`provisioning`], [`directories`] | the volume that a claim of the built-in class gets, and the steps of its deletion |
+//! | [`datasets`], [`kept`], [`ids`] | which dataset a volume names, and which others the nodes keep |
+//! | [`volume_backups`], [`volume_operations`] | the state of the backups, moves and restores of volumes |
+//! | [`images`] | the records of pushed images, and the messages that distribute them |
+//! | [`rehearsal`] | the rules for the objects in a copy of a cluster |
+//! | [`lean`], [`simulated`], [`pem`] | the form of lists within one process, the marks of simulated nodes, and PEM blocks |
 
 pub mod datasets;
 pub mod directories;

@@ -165,7 +165,7 @@ pub fn volume_name(claim: &Value) -> String {
     format!("pvc-{}", str_at(claim, "metadata.uid"))
 }
 
-/// The volume for a claim. Without a copy, it is a directory of the type hostPath.
+/// The volume for a claim. Without a dataset, it is a directory of the type hostPath.
 pub fn volume(claim: &Value, class: &Value, hostname: &str, copy: Option<&str>) -> Value {
     let place = Dataset {
         volume: VolumeName::new(volume_name(claim)),

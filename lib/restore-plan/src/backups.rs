@@ -13,7 +13,7 @@ pub struct BackupCandidate {
     pub time: Timestamp,
     /// Why it was made.
     pub kind: BackupKind,
-    /// The copy that was read.
+    /// The dataset that was read.
     pub copy: Option<DatasetId>,
     /// The other volumes that were backed up at this instant.
     pub partners: Vec<VolumeName>,

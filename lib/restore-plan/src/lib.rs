@@ -2,7 +2,7 @@
 //!
 //! The state of an application is in four places: the history, the data that nodes keep, the backups, and the pushed images. A
 //! command that looks at only some of them restores older data than necessary, or replaces newer data. So no command chooses by
-//! itself. It describes what exists in an [`RestoreInventory`], and executes the result of [`plan`], which is pure.
+//! itself. It describes what exists in a [`RestoreInventory`], and executes the result of [`plan`], which is pure.
 //!
 //! No process sees everything at once: each server has its own directory of backups, and only a node knows its files. The
 //! server that restores the objects therefore plans without the backups of volumes, and may get [`DataChoice::Undecided`]. The
@@ -46,7 +46,7 @@ pub struct RestoreRequest {
     pub moment: RestorePoint,
 }
 
-/// The ways back.
+/// The command that a user has run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RestoreCommand {
     /// Creates what was deleted, and replaces nothing.
@@ -110,42 +110,46 @@ pub struct RestorePlan {
 
 /// Chooses the latest state that is not after the moment, for the objects, each volume and each image.
 pub fn plan(request: &RestoreRequest, inventory: &RestoreInventory) -> RestorePlan {
+    let mut all_volumes = inventory.volumes.iter().flatten();
+
     let is_undo = request.command == RestoreCommand::RestoreData
-        && inventory
-            .volumes
-            .iter()
-            .flatten()
-            .any(|volume| volume.undone(request.moment).is_some());
+        && all_volumes.any(|volume| volume.undone(request.moment).is_some());
 
-    let of_group = |group: &Vec<VolumeStates>| {
-        let chosen = volumes::choose(request, group, is_undo);
-        assert_eq!(chosen.len(), group.len(), "each volume has one choice");
+    let objects = objects::choose(&inventory.objects);
 
-        group
-            .iter()
-            .map(|volume| volume.claim.clone())
-            .zip(chosen)
-            .collect::<Vec<_>>()
-    };
+    // Volumes that share pods are chosen together, because they must show one instant.
+    let mut volumes = Vec::new();
+
+    for group in &inventory.volumes {
+        let choices = volumes::choose(request, group, is_undo);
+        assert_eq!(choices.len(), group.len(), "each volume has one choice");
+
+        for (volume, choice) in group.iter().zip(choices) {
+            volumes.push((volume.claim.clone(), choice));
+        }
+    }
+
+    let images = inventory
+        .images
+        .iter()
+        .map(|image| images::choose(request, image))
+        .collect();
 
     RestorePlan {
-        objects: objects::choose(&inventory.objects),
-        volumes: inventory.volumes.iter().flat_map(of_group).collect(),
-        images: inventory
-            .images
-            .iter()
-            .map(|image| images::choose(request, image))
-            .collect(),
+        objects,
+        volumes,
+        images,
         is_undo,
     }
 }
 
 impl RestoreRequest {
-    /// The time up to which the copies on nodes count. With `latest` or the name of a backup, the user asks for a backup.
+    /// The time up to which the datasets on nodes count. With `latest` or the name of a backup, the user asks for a backup.
     fn bound_on_nodes(&self) -> Option<Timestamp> {
         match self.command {
             RestoreCommand::Recover => Some(Timestamp::MAX),
-            _ => self.moment.at.filter(|_| self.moment.named.is_none()),
+            _ if self.moment.named.is_some() => None,
+            _ => self.moment.at,
         }
     }
 }

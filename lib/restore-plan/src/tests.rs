@@ -6,30 +6,39 @@ mod world;
 use api_objects::ids::{DatasetId, SnapshotId, VolumeName};
 use api_objects::kept::{DatasetLineage, FormerDataset, HostDataset};
 
+use self::Fact::{BackupAt, Deleted, HeldChangedAt, JointBackupAt, Moved, Replaced};
 use super::*;
 
 fn second(second: i64) -> Timestamp {
     Timestamp::constant(second, 0)
 }
 
-fn copy(id: &str) -> HostDataset {
+fn dataset(id: &str) -> HostDataset {
     HostDataset {
         host: "n".to_owned(),
         copy: Some(DatasetId::new(id)),
     }
 }
 
-/// The volume `a` or `b`, which had the copy `first` at the moment. Each word of its description is one of these:
-///
-/// | Word | Meaning |
-/// |---|---|
-/// | `3`, `3+` | a backup at second 3; with `+`, together with the other volume |
-/// | `~3` | the node has `first`, which was last changed at second 3 |
-/// | `deleted`, `moved` | what has become of the volume since |
-/// | `replaced` | a restore has given it another copy, and revision 7 undoes that |
-fn volume(name: &str, other: &str, description: &str) -> VolumeStates {
+/// What is known about a volume. The numbers are seconds.
+#[derive(Clone, Copy)]
+enum Fact {
+    /// A backup of this volume alone.
+    BackupAt(i64),
+    /// A backup together with the other volume.
+    JointBackupAt(i64),
+    /// The node has the dataset `first`, which was last changed then.
+    HeldChangedAt(i64),
+    Deleted,
+    Moved,
+    /// A restore has given it another dataset, and revision 7 undoes that.
+    Replaced,
+}
+
+/// The volume `a` or `b`, which had the dataset `first` at the moment.
+fn volume(name: &str, other: &str, facts: &[Fact]) -> VolumeStates {
     let then = DatasetLineage {
-        named: copy("first"),
+        named: dataset("first"),
         former: Vec::new(),
     };
 
@@ -37,43 +46,37 @@ fn volume(name: &str, other: &str, description: &str) -> VolumeStates {
     let mut held = Vec::new();
     let mut backups = Vec::new();
 
-    for word in description.split_whitespace() {
-        let undo_revision = (word == "replaced").then_some(7);
+    let backup = |at: i64, partners| BackupCandidate {
+        id: SnapshotId::new(at.to_string()),
+        time: second(at),
+        kind: BackupKind::Scheduled,
+        copy: None,
+        partners,
+    };
 
-        let former = vec![FormerDataset {
-            at: copy("first"),
-            until: second(8),
-            rewound_to: None,
-            undo_revision,
-        }];
+    let with_next_dataset = |undo_revision| {
+        CurrentVolume::Same(DatasetLineage {
+            named: dataset("next"),
+            former: vec![FormerDataset {
+                at: dataset("first"),
+                until: second(8),
+                rewound_to: None,
+                undo_revision,
+            }],
+        })
+    };
 
-        match (word, word.trim_matches(['~', '+']).parse().map(second)) {
-            ("deleted", _) => present = CurrentVolume::Deleted(then.clone()),
-            (_, Err(_)) => {
-                present = CurrentVolume::Same(DatasetLineage {
-                    named: copy("next"),
-                    former,
-                })
-            }
-            (_, Ok(time)) if word.starts_with('~') => held.push(HeldDataset {
-                at: copy("first"),
-                changed: Some(time),
+    for fact in facts {
+        match *fact {
+            BackupAt(at) => backups.push(backup(at, Vec::new())),
+            JointBackupAt(at) => backups.push(backup(at, vec![VolumeName::new(other)])),
+            HeldChangedAt(at) => held.push(HeldDataset {
+                at: dataset("first"),
+                changed: Some(second(at)),
             }),
-            (_, Ok(time)) => {
-                let partners: Vec<_> = word
-                    .ends_with('+')
-                    .then(|| VolumeName::new(other))
-                    .into_iter()
-                    .collect();
-
-                backups.push(BackupCandidate {
-                    id: SnapshotId::new(&word[..1]),
-                    time,
-                    kind: BackupKind::Scheduled,
-                    copy: None,
-                    partners,
-                });
-            }
+            Deleted => present = CurrentVolume::Deleted(then.clone()),
+            Moved => present = with_next_dataset(None),
+            Replaced => present = with_next_dataset(Some(7)),
         }
     }
 
@@ -113,71 +116,106 @@ fn chosen(moment: RestorePoint, group: Vec<VolumeStates>) -> String {
     plan.volumes.into_iter().map(word).collect::<Vec<_>>().join(" ")
 }
 
-/// The moment is second 5 and revision 7.
+/// The moment is second 5 and revision 7. The result for a volume is the second of its backup, or else the kind of its choice.
 #[test]
 fn the_volumes_of_a_pod_show_one_instant() {
     for (case, a, b, expected) in [
-        ("the newest common backup", "1+ 2+ 6+", "1+ 2+ 6+", "2 2"),
-        ("half of a backup", "1+ 2+", "1+", "1 1"),
-        ("a later backup alone", "1+ 5", "1+", "5 1"),
-        ("one has no backup", "2+", "6", "2 Nothing"),
+        (
+            "the newest common backup",
+            vec![JointBackupAt(1), JointBackupAt(2), JointBackupAt(6)],
+            vec![JointBackupAt(1), JointBackupAt(2), JointBackupAt(6)],
+            "2 2",
+        ),
+        (
+            "half of a backup",
+            vec![JointBackupAt(1), JointBackupAt(2)],
+            vec![JointBackupAt(1)],
+            "1 1",
+        ),
+        (
+            "a later backup alone",
+            vec![JointBackupAt(1), BackupAt(5)],
+            vec![JointBackupAt(1)],
+            "5 1",
+        ),
+        (
+            "one has no backup",
+            vec![JointBackupAt(2)],
+            vec![BackupAt(6)],
+            "2 Nothing",
+        ),
         (
             "deleted without a later write",
-            "1+ deleted ~5",
-            "1+ deleted ~1",
+            vec![JointBackupAt(1), Deleted, HeldChangedAt(5)],
+            vec![JointBackupAt(1), Deleted, HeldChangedAt(1)],
             "Unchanged Unchanged",
         ),
         (
             "one of them was written later",
-            "1+ deleted ~6",
-            "1+ deleted ~2",
+            vec![JointBackupAt(1), Deleted, HeldChangedAt(6)],
+            vec![JointBackupAt(1), Deleted, HeldChangedAt(2)],
             "1 1",
         ),
-        ("one of them has expired", "1+ deleted ~2", "1+ deleted", "1 1"),
+        (
+            "one of them has expired",
+            vec![JointBackupAt(1), Deleted, HeldChangedAt(2)],
+            vec![JointBackupAt(1), Deleted],
+            "1 1",
+        ),
         (
             "in use, and written between the backup and the moment",
-            "2+ ~3",
-            "2+ ~1",
+            vec![JointBackupAt(2), HeldChangedAt(3)],
+            vec![JointBackupAt(2), HeldChangedAt(1)],
             "Unchanged Unchanged",
         ),
         (
             "in use, and equal to the backup, which repairs damage",
-            "2+ ~1",
-            "2+ ~1",
+            vec![JointBackupAt(2), HeldChangedAt(1)],
+            vec![JointBackupAt(2), HeldChangedAt(1)],
             "2 2",
         ),
         (
             "moved without a later write",
-            "1+ moved ~2",
-            "1+ moved ~2",
+            vec![JointBackupAt(1), Moved, HeldChangedAt(2)],
+            vec![JointBackupAt(1), Moved, HeldChangedAt(2)],
             "Kept Kept",
         ),
-        ("moved after a later write", "1+ moved ~6", "1+ moved ~2", "1 1"),
+        (
+            "moved after a later write",
+            vec![JointBackupAt(1), Moved, HeldChangedAt(6)],
+            vec![JointBackupAt(1), Moved, HeldChangedAt(2)],
+            "1 1",
+        ),
         (
             "the stopping pod would write to one",
-            "1+ moved ~2",
-            "1+ ~2",
+            vec![JointBackupAt(1), Moved, HeldChangedAt(2)],
+            vec![JointBackupAt(1), HeldChangedAt(2)],
             "1 1",
         ),
         (
             "kept data is better than none",
-            "moved ~2",
-            "1 moved ~6",
+            vec![Moved, HeldChangedAt(2)],
+            vec![BackupAt(1), Moved, HeldChangedAt(6)],
             "Kept 1",
         ),
         (
             "an undo has the last writes",
-            "1+ replaced ~6",
-            "1+ replaced ~6",
+            vec![JointBackupAt(1), Replaced, HeldChangedAt(6)],
+            vec![JointBackupAt(1), Replaced, HeldChangedAt(6)],
             "Kept Kept",
         ),
         (
             "an undo leaves other claims alone",
-            "1+ replaced ~6",
-            "1+ ~6",
+            vec![JointBackupAt(1), Replaced, HeldChangedAt(6)],
+            vec![JointBackupAt(1), HeldChangedAt(6)],
             "Kept Left",
         ),
-        ("an undo comes too late", "1+ replaced ~6", "1+ replaced", "1 1"),
+        (
+            "an undo comes too late",
+            vec![JointBackupAt(1), Replaced, HeldChangedAt(6)],
+            vec![JointBackupAt(1), Replaced],
+            "1 1",
+        ),
     ] {
         let moment = RestorePoint {
             at: Some(second(5)),
@@ -186,7 +224,7 @@ fn the_volumes_of_a_pod_show_one_instant() {
         };
 
         assert_eq!(
-            chosen(moment, vec![volume("a", "b", a), volume("b", "a", b)]),
+            chosen(moment, vec![volume("a", "b", &a), volume("b", "a", &b)]),
             expected,
             "{case}"
         );
@@ -195,8 +233,12 @@ fn the_volumes_of_a_pod_show_one_instant() {
 
 #[test]
 fn the_latest_backup_is_one_of_the_present_copy_if_that_has_any() {
-    for (present, at, expected) in [("", None, "1"), ("moved", None, "2"), ("", Some(second(9)), "2")] {
-        let mut states = volume("a", "", &format!("1 2 {present}"));
+    for (facts, at, expected) in [
+        (vec![BackupAt(1), BackupAt(2)], None, "1"),
+        (vec![BackupAt(1), BackupAt(2), Moved], None, "2"),
+        (vec![BackupAt(1), BackupAt(2)], Some(second(9)), "2"),
+    ] {
+        let mut states = volume("a", "b", &facts);
 
         for (backup, id) in states.backups.iter_mut().flatten().zip(["first", "trial"]) {
             backup.copy = Some(DatasetId::new(id));
@@ -215,64 +257,88 @@ fn the_latest_backup_is_one_of_the_present_copy_if_that_has_any() {
     }
 }
 
-/// A backup is its second, followed by `s` if it is scheduled, by `m` if an earlier version has made it by hand, or by the
-/// second of its backup of the objects. The named backup is that of second 3.
+/// The named backup of the objects is that of second 3.
 #[test]
 fn a_named_backup_has_its_own_data_and_no_later_one() {
-    let time = |digit: &str| second(digit.parse().unwrap());
-
-    let backup = |word: &str| {
-        let kind = match &word[1..] {
-            "s" => BackupKind::Scheduled,
-            "m" => BackupKind::Manual(None),
-            second => BackupKind::Manual(Some(time(second))),
-        };
-
-        BackupCandidate {
-            id: SnapshotId::new(word),
-            time: time(&word[..1]),
-            kind,
-            copy: None,
-            partners: Vec::new(),
-        }
+    let backup = |at: i64, kind: BackupKind| BackupCandidate {
+        id: SnapshotId::new(format!("{kind:?} at {at}")),
+        time: second(at),
+        kind,
+        copy: None,
+        partners: Vec::new(),
     };
 
-    for (case, all, manual_until, expected) in [
-        ("a later backup", "2s 43 5s 76", "6", "2s 43"),
-        ("the clock of the node is behind", "03 25", "5", "03"),
-        ("a snapshot by restic", "43 5m", "9", "43"),
-        ("an earlier version", "4s 5m 6m", "9", "5m"),
-        ("without volumes", "1m 7m", "6", "1m"),
-        ("a scheduled backup", "2s 4m 5s", "3", "2s"),
-    ] {
-        let all: Vec<_> = all.split(' ').map(backup).collect();
+    let scheduled = |at| backup(at, BackupKind::Scheduled);
+    let manual_of_earlier_version = |at| backup(at, BackupKind::Manual(None));
+    let manual_with_objects_of = |at, objects| backup(at, BackupKind::Manual(Some(second(objects))));
 
+    for (case, all, manual_until, expected) in [
+        (
+            "a later backup",
+            vec![
+                scheduled(2),
+                manual_with_objects_of(4, 3),
+                scheduled(5),
+                manual_with_objects_of(7, 6),
+            ],
+            6,
+            vec![scheduled(2), manual_with_objects_of(4, 3)],
+        ),
+        (
+            "the clock of the node is behind",
+            vec![manual_with_objects_of(0, 3), manual_with_objects_of(2, 5)],
+            5,
+            vec![manual_with_objects_of(0, 3)],
+        ),
+        (
+            "a snapshot by restic",
+            vec![manual_with_objects_of(4, 3), manual_of_earlier_version(5)],
+            9,
+            vec![manual_with_objects_of(4, 3)],
+        ),
+        (
+            "an earlier version",
+            vec![
+                scheduled(4),
+                manual_of_earlier_version(5),
+                manual_of_earlier_version(6),
+            ],
+            9,
+            vec![manual_of_earlier_version(5)],
+        ),
+        (
+            "without volumes",
+            vec![manual_of_earlier_version(1), manual_of_earlier_version(7)],
+            6,
+            vec![manual_of_earlier_version(1)],
+        ),
+        (
+            "a scheduled backup",
+            vec![scheduled(2), manual_of_earlier_version(4), scheduled(5)],
+            3,
+            vec![scheduled(2)],
+        ),
+    ] {
         let named = NamedBackup {
-            end: time("3"),
-            manual_until: time(manual_until),
+            end: second(3),
+            manual_until: second(manual_until),
         };
 
         let found = backups::eligible(&all, None, Some(named));
 
-        assert_eq!(
-            found
-                .iter()
-                .map(|one| one.id.as_str())
-                .collect::<Vec<_>>()
-                .join(" "),
-            expected,
-            "{case}"
-        );
+        let found: Vec<&str> = found.iter().map(|backup| backup.id.as_str()).collect();
+        let expected: Vec<&str> = expected.iter().map(|backup| backup.id.as_str()).collect();
+        assert_eq!(found, expected, "{case}");
     }
 }
 
 #[test]
 fn claims_that_share_pods_form_a_group() {
-    let names = |letters: &str| letters.chars().map(String::from).collect::<Vec<_>>();
-    let found = groups(&["ab", "cb", "dx", "xe"].map(names), &names("abcde"));
+    let names = |names: &[&str]| -> Vec<String> { names.iter().copied().map(String::from).collect() };
+    let claims_of_pods = [["a", "b"], ["c", "b"], ["d", "x"], ["x", "e"]].map(|claims| names(&claims));
 
-    assert_eq!(
-        found.iter().map(|group| group.concat()).collect::<Vec<_>>(),
-        ["abc", "d", "e"]
-    );
+    let found = groups(&claims_of_pods, &names(&["a", "b", "c", "d", "e"]));
+
+    let found: Vec<String> = found.iter().map(|group| group.join(" ")).collect();
+    assert_eq!(found, ["a b c", "d", "e"]);
 }

@@ -1,13 +1,13 @@
-//! Chooses the data for the volumes of a pod: their backups, the copies that nodes keep, or the data that they have.
+//! Chooses the data for the volumes of a pod: their backups, the datasets that nodes keep, or the data that they have.
 //!
 //! ```text
-//! copy a  ──●────●───┤ 11:00   restored to the backup of 09:00; the node keeps a
-//!         09:00 10:00
-//! copy b             └───────┤ 12:00   moved; the node keeps b
-//! copy c                     └───x───▶  written at 12:30
+//! dataset a  ──●────●───┤ 11:00   restored to the backup of 09:00; the node keeps a
+//!            09:00 10:00
+//! dataset b             └───────┤ 12:00   moved; the node keeps b
+//! dataset c                     └───x───▶  written at 12:30
 //! ```
 //! For 12:15, `c` has changed since, and `b` has the data of 12:00. Without `b`, the backup of 09:00 is next. The backup of 10:00
-//! and the copy `a` are later, but have what the restore of 11:00 has discarded.
+//! and the dataset `a` are later, but have what the restore of 11:00 has discarded.
 
 use api_objects::datasets::Dataset;
 use api_objects::ids::{SnapshotId, VolumeName};
@@ -27,11 +27,11 @@ pub struct VolumeStates {
     pub claim: String,
     /// The name of that volume.
     pub name: VolumeName,
-    /// Its copies until the moment. Without them, only backups count.
+    /// Its datasets until the moment. Without them, only backups count.
     pub then: Option<DatasetLineage>,
     /// What the claim has now.
     pub present: CurrentVolume,
-    /// The copies that nodes have confirmed.
+    /// The datasets that nodes have confirmed.
     pub held: Vec<HeldDataset>,
     /// `None` until the servers have listed them.
     pub backups: Option<Vec<BackupCandidate>>,
@@ -48,12 +48,12 @@ pub enum CurrentVolume {
     Other,
 }
 
-/// A copy that a node has.
+/// A dataset that a node has.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HeldDataset {
-    /// The copy.
+    /// Where a node has the dataset.
     pub at: HostDataset,
-    /// No file has changed after this time. A node that was away when its copy was replaced does not know it.
+    /// No file has changed after this time. A node that was away when its dataset was replaced does not know it.
     pub changed: Option<Timestamp>,
 }
 
@@ -68,25 +68,25 @@ pub enum DataChoice {
         /// Its instant.
         time: Timestamp,
     },
-    /// A copy that the volume no longer names.
+    /// A dataset that the volume no longer names.
     Kept {
-        /// The copy.
+        /// Where a node has the dataset.
         at: HostDataset,
-        /// As in [`HeldDataset`]. The copy is not used if that has changed since.
+        /// As in [`HeldDataset`]. The dataset is not used if that has changed since.
         changed: Option<Timestamp>,
         /// Its instant.
         time: Timestamp,
     },
-    /// The copy that the volume names, or named last, has not changed since the moment.
+    /// The dataset that the volume names, or named last, has not changed since the moment.
     Unchanged {
-        /// The copy.
+        /// Where a node has the dataset.
         at: HostDataset,
         /// Its last change.
         changed: Timestamp,
     },
     /// The command leaves the data as it is, or as it was at its deletion.
     Left {
-        /// The copy.
+        /// Where a node has the dataset.
         at: HostDataset,
         /// The last change of a deleted one, if its node has reported it.
         changed: Option<Timestamp>,
@@ -179,7 +179,7 @@ pub(crate) fn choose(request: &RestoreRequest, group: &[VolumeStates], is_undo: 
 }
 
 /// The volumes of a pod must show one instant. One that stays in use would get the writes of the stopping pod, so it cannot be
-/// combined with a kept copy.
+/// combined with a kept dataset.
 fn is_one_instant(all: &[DataChoice]) -> bool {
     all.windows(2).all(|pair| match pair {
         [DataChoice::Unchanged { .. }, DataChoice::Unchanged { .. }] => true,
@@ -213,7 +213,7 @@ impl VolumeStates {
         copies.sort();
         copies.dedup();
 
-        // A pod may write to the copy of an existing volume while its node still lists it.
+        // A pod may write to the dataset of an existing volume while its node still lists it.
         copies.retain(|at| Some(at) != self.in_use());
 
         for of_host in copies.chunk_by(|one, other| one.host == other.host) {
@@ -241,7 +241,7 @@ impl VolumeStates {
         self
     }
 
-    /// The copy in use, if it would be chosen unless it has changed since the moment. Only its node can tell.
+    /// The dataset in use, if it would be chosen unless it has changed since the moment. Only its node can tell.
     pub fn candidate_in_use(&self) -> Option<&HostDataset> {
         let DatasetLineage { named, former } = self.then.as_ref()?;
 
@@ -277,7 +277,7 @@ impl VolumeStates {
         self.held.iter().find(|held| held.at == *at).filter(|_| is_usable)
     }
 
-    /// An earlier version of a volume would name the copy from before a move, so the last one counts.
+    /// An earlier version of a volume would name the dataset from before a move, so the last one counts.
     fn left(&self) -> DataChoice {
         let Some(DatasetLineage { named, .. }) = self.lineage() else {
             return DataChoice::Nothing;
@@ -289,7 +289,7 @@ impl VolumeStates {
         }
     }
 
-    /// An undo takes the replaced copy with all its changes, because the pods kept writing to it until they were stopped.
+    /// An undo takes the replaced dataset with all its changes, because the pods kept writing to it until they were stopped.
     /// `None` if its node no longer has it.
     fn before_restore(&self, moment: RestorePoint) -> Option<DataChoice> {
         let is_replaced = |former: &&FormerDataset| self.lineage().is_some_and(|now| now.named != former.at);
@@ -298,7 +298,7 @@ impl VolumeStates {
             return Some(self.left());
         };
 
-        // After an earlier undo, the volume has had this copy again.
+        // After an earlier undo, the volume has had this dataset again.
         let last = self.lineage()?.former.iter().find(|last| last.at == former.at)?;
 
         Some(DataChoice::Kept {
@@ -308,7 +308,7 @@ impl VolumeStates {
         })
     }
 
-    /// The latest state up to `bound` among the copies.
+    /// The latest state up to `bound` among the datasets.
     fn on_nodes(&self, bound: Timestamp) -> Option<DataChoice> {
         let then = self.then.as_ref()?;
         let discarded = self.discarded();
@@ -323,7 +323,7 @@ impl VolumeStates {
         let mut uses = [(&then.named, bound)].into_iter().chain(former).zip(beginnings);
 
         uses.find_map(|((at, time), since)| {
-            // A copy that has changed after the volume left it was named again, and has the data of that later time.
+            // A dataset that has changed after the volume left it was named again, and has the data of that later time.
             let changed = self.held(at)?.changed.filter(|changed| *changed <= bound)?;
 
             // A restore may have returned to the middle of this use.
@@ -376,8 +376,8 @@ impl VolumeStates {
     /// of a pod get one instant. An old common instant is not preferred to backups that were made alone, which would lose all
     /// that was written since.
     ///
-    /// Without a moment, the backups of the present copy come first. A cluster that was restored for a trial has other copies,
-    /// and may write to the same repositories.
+    /// Without a moment, the backups of the present dataset come first. A cluster that was restored for a trial has other
+    /// datasets, and may write to the same repositories.
     fn best_backup<'a>(&'a self, request: &RestoreRequest, group: &[Self]) -> Option<&'a BackupCandidate> {
         let RestorePoint { at, named, .. } = request.moment;
 

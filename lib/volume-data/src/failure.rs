@@ -1,4 +1,4 @@
-//! The errors of a `Worker`. Its parent gets only their text, and whether a verification has found damage.
+//! The errors of a worker. Its parent gets only their text, and whether a verification has found damage.
 
 use std::ffi::OsStr;
 use std::fmt::Display;

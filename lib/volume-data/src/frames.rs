@@ -1,4 +1,4 @@
-//! The frames between a server and a node, and between either and its `Worker`: a kind of one byte, a length of four, and the
+//! The frames between a server and a node, and between either and its worker: a kind of one byte, a length of four, and the
 //! content.
 
 use std::io;
@@ -19,7 +19,7 @@ const DATA: u8 = 1;
 pub enum VolumeFrame {
     /// A message in JSON.
     Control(ControlMessage),
-    /// The next bytes of the stream that the order uses.
+    /// The next bytes of the stream that the volume command uses.
     Data(Bytes),
 }
 

@@ -1,4 +1,4 @@
-//! What a `Worker` is asked to do. A job has the paths of one host, and never leaves that host.
+//! What a worker is asked to do. A job has the paths of one host, and never leaves that host.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -14,7 +14,7 @@ pub const PAUSE_MAX: Duration = Duration::from_secs(20);
 /// How long unused packs stay in a repository. A restore that began before they were replaced has this long to read them.
 pub const PRUNE_GRACE: Duration = Duration::from_hours(6);
 
-/// The work of one `Worker`.
+/// The work of one worker.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum WorkerJob {
     /// Backs up volumes at one instant.
@@ -79,7 +79,7 @@ pub struct SourceVolume {
     pub reflinks: Option<PathBuf>,
 }
 
-/// Room on the host for unnamed files, which disappear with the `Worker`.
+/// Room on the host for unnamed files, which disappear with the worker.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ScratchSpace {
     /// The directory in which the unnamed files are created. It must exist.

@@ -1,4 +1,4 @@
-//! A `Worker`'s end of its pipes. All calls block, and any thread may make them.
+//! A worker's end of its pipes. All calls block, and any thread may make them.
 
 use std::fs::File;
 use std::io::{self, Read, Write};

@@ -1,6 +1,6 @@
-//! The requests of a `Worker` for the files of repositories, and the replies of the server.
+//! The requests of a worker for the files of repositories, and the replies of the server.
 //!
-//! Each is one data frame of JSON, followed by the data frames of its content. A `Worker` waits for the reply before its next
+//! Each is one data frame of JSON, followed by the data frames of its content. A worker waits for the reply before its next
 //! request. A request names a file by kind and id, so it cannot name any path outside of a repository.
 
 use std::ops::Range;

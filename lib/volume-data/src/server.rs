@@ -1,7 +1,7 @@
-//! The server's end of an order: replies to a `VolumeWorker`'s requests for the files of repositories, as far as its rights go.
+//! The server's end of a volume command: replies to a worker's requests for the files of repositories, as far as its rights go.
 //!
 //! A node is not trusted. It reaches only the offered repositories, and can neither replace nor remove a file. Its snapshots are held
-//! back until the whole order has succeeded.
+//! back until the whole volume command has succeeded.
 
 mod session;
 
@@ -22,7 +22,7 @@ use crate::storage::RepositoryStorage;
 use crate::volume_commands::{CommandProgress, ControlMessage, RepositoryKey, VolumeCommandOutcome};
 use crate::worker::VolumeWorker;
 
-/// After this time without a frame, the connection counts as lost. A `VolumeWorker` sends one every second.
+/// After this time without a frame, the connection counts as lost. A worker sends one every second.
 pub const SILENCE_MAX: Duration = Duration::from_mins(1);
 const ALIVE_INTERVAL: Duration = Duration::from_secs(2);
 /// Frames that wait to be written. They are parts of one reply, so more would gain nothing.
@@ -35,20 +35,20 @@ pub enum RepositoryAccess {
     Read,
     /// Also add packs, index files, and one snapshot to each repository.
     Append,
-    /// Everything. Only for a `VolumeWorker` of the server itself.
+    /// Everything. Only for a worker of the server itself.
     Full,
 }
 
-/// The reason why an order did not succeed. No snapshot of it remains, unless the variant says so.
+/// The reason why a volume command did not succeed. No snapshot of it remains, unless the variant says so.
 #[derive(Debug, thiserror::Error)]
 pub enum SessionError {
-    /// The `VolumeWorker` or its node has reported this reason.
+    /// The worker or its node has reported this reason.
     #[error("{0}")]
     Failed(String),
     /// The repository is not whole.
     #[error("{0}")]
     Damaged(String),
-    /// The process of the `VolumeWorker` could not be started.
+    /// The process of the worker could not be started.
     #[error("cannot start the helper process: {0}")]
     Start(io::Error),
     /// The stream broke, or had an invalid frame.
@@ -71,10 +71,10 @@ pub enum SessionError {
     Pruned,
 }
 
-/// Serves a node that has been sent an order, until the order has ended.
+/// Serves a node that has been sent a volume command, until that has ended.
 ///
 /// # Errors
-/// The order has failed.
+/// The volume command has failed.
 pub async fn serve(
     stream: impl AsyncRead + AsyncWrite + Send + Unpin,
     repositories: &[Arc<dyn RepositoryStorage>],
@@ -113,7 +113,7 @@ pub async fn run(
     serve_worker(worker, &[storage], RepositoryAccess::Full, progress).await
 }
 
-/// Serves a `VolumeWorker` of this host until it has ended. If it asks for a pause, nothing is paused.
+/// Serves a worker of this host until it has ended. If it asks for a pause, nothing is paused.
 ///
 /// # Errors
 /// The job has failed.
@@ -145,7 +145,7 @@ pub async fn serve_worker(
     }
 }
 
-/// A node answers [`ControlMessage::Hold`] itself, so only a `VolumeWorker` without a node sends it to a server.
+/// A node answers [`ControlMessage::Hold`] itself, so only a worker without a node sends it to a server.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum HoldPolicy {
     Granted,

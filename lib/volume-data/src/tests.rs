@@ -202,7 +202,7 @@ impl Site {
     /// Backs up a volume that is not being written, and returns the snapshot with what it must show.
     fn back_up(&self) -> (SnapshotId, Description) {
         cool_down();
-        let outcome = order(&self.job(), TUNING, &[&self.repository], |_| {}).unwrap();
+        let outcome = command(&self.job(), TUNING, &[&self.repository], |_| {}).unwrap();
         (outcome.snapshots[0].id.clone(), describe(&self.files))
     }
 
@@ -215,7 +215,7 @@ impl Site {
             snapshot: SnapshotId::new(snapshot),
         };
 
-        order(&job, TUNING, &[&self.repository], |_| {}).map(|_| describe(&files))
+        command(&job, TUNING, &[&self.repository], |_| {}).map(|_| describe(&files))
     }
 
     /// Runs the program restic on a copy of the repository. Returns false if it is not installed.
@@ -300,16 +300,16 @@ fn maintain(repository: &Arc<Memory>, task: RepositoryTask) -> Result<VolumeComm
 }
 
 /// Plays a node. The callback gets each message of the worker before the node acts on it.
-fn order(
+fn command(
     job: &WorkerJob,
     tuning: PassThresholds,
     repositories: &[&Arc<Memory>],
     on: impl FnMut(&ControlMessage),
 ) -> Result<VolumeCommandOutcome, SessionError> {
-    order_with(job, tuning, &storages(repositories), on)
+    command_with(job, tuning, &storages(repositories), on)
 }
 
-fn order_with(
+fn command_with(
     job: &WorkerJob,
     tuning: PassThresholds,
     storages: &[Arc<dyn RepositoryStorage>],

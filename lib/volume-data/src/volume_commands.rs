@@ -1,7 +1,7 @@
 //! What a server asks of a node, and what both say until it is done.
 //!
-//! A server opens one stream for each order. A node never opens one, so it reaches only the backups that a server offers to it on
-//! that stream. The end of the stream cancels the order.
+//! A server opens one stream for each volume command. A node never opens one, so it reaches only the backups that a server
+//! offers to it on that stream. The end of the stream cancels the volume command.
 
 use api_objects::datasets::Dataset;
 use api_objects::ids::SnapshotId;
@@ -11,49 +11,49 @@ use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-/// The path of the node's server that takes orders.
+/// The path of the node's server that takes volume commands.
 pub const PATH: &str = "/kontiki/volumes";
 /// The value of the header `Upgrade`.
 pub const PROTOCOL: &str = "kontiki-volumes.v1";
 
-/// The first message of a stream. Each order can be repeated.
+/// The first message of a stream. Each volume command can be repeated.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum VolumeCommand {
     /// Backs up volumes at one instant. Data frames are requests to their repositories, which are numbered in this order.
     Backup(Vec<BackupSource>),
-    /// Fills a new `Dataset` from a backup. Data frames are requests to repository 0.
+    /// Fills a new dataset from a backup. Data frames are requests to repository 0.
     Restore {
-        /// The `Dataset` to create and fill.
+        /// The dataset to create and fill.
         target: TargetDataset,
         /// The key of this volume's repository, which opens no other one.
         key: RepositoryKey,
         /// The id of the snapshot.
         snapshot: SnapshotId,
     },
-    /// Sends the files of a `Dataset` in data frames, for the order `Receive` of a node.
+    /// Sends the files of a dataset in data frames, for the volume command `Receive` of a node.
     Send {
         /// The data to send, which its volume names.
         place: Dataset,
         /// How the last pass gets a state that does not change.
         stillness: QuiesceMode,
     },
-    /// The same for a `Dataset` that no volume names. The node keeps it as before.
+    /// The same for a dataset that no volume names. The node keeps it as before.
     SendKept {
         /// The deleted, retired or stray data to send.
         place: Dataset,
-        /// The order fails if its last change is another one; `None` for data that was never set aside.
+        /// The volume command fails if its last change is another one; `None` for data that was never set aside.
         changed: Option<Timestamp>,
     },
     /// Finds [`VolumeCommandOutcome::last_change`] of the data that a volume names.
     LastChange(Dataset),
-    /// Fills a new `Dataset` from the data frames of the order `Send`. It is done when all files are on the disk.
+    /// Fills a new dataset from the data frames of the volume command `Send`. It is done when all files are on the disk.
     Receive(TargetDataset),
     /// Is done when no pod of the node has the data. The volume is locked before, so that none gets it afterwards.
     AwaitIdle(Dataset),
-    /// Keeps a `Dataset` that its volume no longer names like the data of a deleted volume.
+    /// Keeps a dataset that its volume no longer names like the data of a deleted volume.
     Retire(Dataset),
-    /// Removes a `Dataset` that no volume has ever named.
+    /// Removes a dataset that no volume has ever named.
     Discard(Dataset),
 }
 
@@ -68,7 +68,7 @@ pub struct BackupSource {
     pub tags: Vec<String>,
 }
 
-/// A `Dataset` to create. What an earlier attempt has left is removed, unless the volume names it.
+/// A dataset to create. What an earlier attempt has left is removed, unless the volume names it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct TargetDataset {
@@ -76,7 +76,7 @@ pub struct TargetDataset {
     pub place: Dataset,
     /// The size of the volume.
     pub bytes: u64,
-    /// The value of `api_objects::copies::FILE_SYSTEM`; the node chooses if it is `None`.
+    /// The value of `api_objects::datasets::FILE_SYSTEM`; the node chooses if it is `None`.
     pub file_system: Option<String>,
 }
 
@@ -100,25 +100,25 @@ pub struct RepositoryKey(pub String);
 pub enum ControlMessage {
     /// From the server, once.
     Order(VolumeCommand),
-    /// From a `Worker` or node, at least every five seconds, so that silence means a lost connection.
+    /// From a worker or node, at least every five seconds, so that silence means a lost connection.
     Progress(CommandProgress),
     /// From the server, at least every five seconds, for the same reason.
     Alive,
-    /// From a `Worker`: the files must stop changing now.
+    /// From a worker: the files must stop changing now.
     Hold,
     /// The reply to `Hold`.
     Held,
-    /// From a `Worker`: the files may change again.
+    /// From a worker: the files may change again.
     Release,
-    /// The last message of an order that has succeeded.
+    /// The last message of a volume command that has succeeded.
     Done(VolumeCommandOutcome),
-    /// The last message of an order that has failed, with the reason for the user.
+    /// The last message of a volume command that has failed, with the reason for the user.
     Failed(String),
-    /// The same from a `Worker` of the server that has read a repository, and found that it is not whole.
+    /// The same from a worker of the server that has read a repository, and found that it is not whole.
     Damaged(String),
 }
 
-/// How far an order has come.
+/// How far a volume command has come.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CommandProgress {
     /// Bytes of files that are done.
@@ -128,7 +128,7 @@ pub struct CommandProgress {
     pub total: u64,
 }
 
-/// The result of an order. Fields that do not apply are empty.
+/// The result of a volume command. Fields that do not apply are empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct VolumeCommandOutcome {

@@ -32,11 +32,11 @@ const JOB_BYTES_MAX: u32 = 16 << 20;
 /// The process that executes one job, with the pipes to it.
 #[derive(Debug)]
 pub struct VolumeWorker {
-    /// Takes frames. It must stay open until the `VolumeWorker` has sent its last message.
+    /// Takes frames. It must stay open until the worker has sent its last message.
     pub input: pipe::Sender,
-    /// Gives frames. The `VolumeWorker` ends within a second after this is closed, and so also after its parent has died.
+    /// Gives frames. The worker ends within a second after this is closed, and so also after its parent has died.
     pub output: pipe::Receiver,
-    /// Kills the `VolumeWorker` when it is dropped.
+    /// Kills the worker when it is dropped.
     pub process: WorkerProcess,
 }
 
@@ -70,7 +70,7 @@ pub fn main() -> ExitCode {
 }
 
 impl VolumeWorker {
-    /// Starts the running program as a `VolumeWorker`, also if its file has been replaced.
+    /// Starts the running program as a worker, also if its file has been replaced.
     ///
     /// # Errors
     /// The process cannot be started.
@@ -78,7 +78,7 @@ impl VolumeWorker {
         Self::spawn_program("/proc/self/exe".as_ref(), job).await
     }
 
-    /// Starts another program as a `VolumeWorker`.
+    /// Starts another program as a worker.
     ///
     /// # Errors
     /// The process cannot be started.
@@ -153,7 +153,7 @@ impl WorkerProcess {
         self.0.as_ref()?.id()
     }
 
-    /// Says why a `VolumeWorker` has ended without a result.
+    /// Says why a worker has ended without a result.
     pub async fn failure(&mut self) -> String {
         /// A process closes its pipes just before it ends.
         const WAIT_MAX: Duration = Duration::from_secs(5);

@@ -1,4 +1,4 @@
-//! Each case is a pod and its totals, written as `REQUESTS | LIMITS`.
+//! Each case is a pod and its totals.
 
 use json_tree::{Value, json};
 
@@ -17,7 +17,7 @@ fn check(pod: &Value, basis: ResizeBasis, expected: &str) {
     let limits = quantities::limits(pod, basis);
 
     assert_eq!(
-        format!("{} | {}", print(requests), print(limits)).trim(),
+        format!("requests {}, limits {}", print(requests), print(limits)).trim(),
         expected,
         "{pod}"
     );
@@ -50,7 +50,7 @@ fn an_init_container_runs_beside_the_sidecars_before_it() {
         check(
             &json!({ "spec": spec }),
             ResizeBasis::Spec,
-            &format!("cpu={total} | cpu={total}"),
+            &format!("requests cpu={total}, limits cpu={total}"),
         );
     }
 }
@@ -58,30 +58,33 @@ fn an_init_container_runs_beside_the_sidecars_before_it() {
 #[test]
 fn pod_level_resources_replace_the_sum_and_the_overhead_is_added() {
     for (mut spec, expected) in [
-        (json!({ "overhead": { "cpu": "250m" } }), "cpu=1250m | cpu=1250m"),
+        (
+            json!({ "overhead": { "cpu": "250m" } }),
+            "requests cpu=1250m, limits cpu=1250m",
+        ),
         (
             json!({ "overhead": { "memory": "1Mi" } }),
-            "cpu=1 memory=1Mi | cpu=1",
+            "requests cpu=1 memory=1Mi, limits cpu=1",
         ),
         (
             json!({ "resources": { "requests": { "cpu": "4" } } }),
-            "cpu=4 | cpu=1",
+            "requests cpu=4, limits cpu=1",
         ),
         (
             json!({ "resources": { "limits": { "hugepages-2Mi": "2Mi" } } }),
-            "cpu=1 | cpu=1 hugepages-2Mi=2Mi",
+            "requests cpu=1, limits cpu=1 hugepages-2Mi=2Mi",
         ),
         (
             json!({ "resources": { "requests": { "example.com/gpu": "1" } } }),
-            "cpu=1 | cpu=1",
+            "requests cpu=1, limits cpu=1",
         ),
         (
             json!({ "resources": cpu("4")["resources"], "overhead": { "cpu": "1" } }),
-            "cpu=5 | cpu=5",
+            "requests cpu=5, limits cpu=5",
         ),
         (
             json!({ "resources": { "limits": { "cpu": "0" } }, "overhead": { "cpu": "1" } }),
-            "cpu=2 | cpu=0",
+            "requests cpu=2, limits cpu=0",
         ),
     ] {
         spec["containers"] = json!([cpu("1")]);
@@ -92,16 +95,16 @@ fn pod_level_resources_replace_the_sum_and_the_overhead_is_added() {
 #[test]
 fn a_resized_container_counts_with_its_largest_amounts() {
     for (desired, allocated, actual, reason, expected) in [
-        ("3", "2", "1", "Deferred", "cpu=3 | cpu=3"),
-        ("1", "3", "2", "Deferred", "cpu=3 | cpu=2"),
-        ("1", "2", "3", "Deferred", "cpu=3 | cpu=3"),
-        ("3", "2", "1", "Infeasible", "cpu=2 | cpu=1"),
+        ("3", "2", "1", "Deferred", "requests cpu=3, limits cpu=3"),
+        ("1", "3", "2", "Deferred", "requests cpu=3, limits cpu=2"),
+        ("1", "2", "3", "Deferred", "requests cpu=3, limits cpu=3"),
+        ("3", "2", "1", "Infeasible", "requests cpu=2, limits cpu=1"),
     ] {
         let mut status = cpu(actual);
         status["allocatedResources"] = json!({ "cpu": allocated });
         let conditions = json!([{ "type": "PodResizePending", "reason": reason }]);
         let pod = |list: &str, container: Value, statuses: &str| json!({ "spec": { list: [container] }, "status": { statuses: [status], "conditions": conditions } });
-        let of_spec = format!("cpu={desired} | cpu={desired}");
+        let of_spec = format!("requests cpu={desired}, limits cpu={desired}");
 
         check(
             &pod("containers", cpu(desired), "containerStatuses"),
@@ -136,7 +139,7 @@ fn a_status_without_resources_does_not_count() {
     check(
         &json!({ "spec": { "containers": [cpu("1")] }, "status": status }),
         ResizeBasis::SpecAndStatus,
-        "cpu=1 | cpu=1",
+        "requests cpu=1, limits cpu=1",
     );
 }
 

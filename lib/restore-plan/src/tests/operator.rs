@@ -23,8 +23,8 @@ enum Bug {
     IgnoresTheName,
     /// A restore with data took a backup although the node had kept later data.
     IgnoresKeptData,
-    /// A deleted volume came back with the copy that it had at the moment.
-    NamesTheEarlierCopy,
+    /// A deleted volume came back with the dataset that it had at the moment.
+    NamesTheEarlierDataset,
 }
 
 struct Operator {
@@ -503,7 +503,7 @@ impl Operator {
 
                 self.switch(new, (last, Some(time)), Some(revision));
             }
-            DataChoice::Left { .. } if is_deleted && self.bug == Some(Bug::NamesTheEarlierCopy) => {
+            DataChoice::Left { .. } if is_deleted && self.bug == Some(Bug::NamesTheEarlierDataset) => {
                 self.switch(self.files_of(&self.lineages[moment].named), (moment, None), None);
             }
             _ => self.idle(),
@@ -712,7 +712,7 @@ fn the_operator_finds_the_faults_of_an_earlier_version() {
     for bug in [
         Bug::IgnoresTheName,
         Bug::IgnoresKeptData,
-        Bug::NamesTheEarlierCopy,
+        Bug::NamesTheEarlierDataset,
     ] {
         let is_found = |seed| play(seed, Some(bug)).is_err_and(|error| error.contains("the data is"));
         assert!((0..100).any(is_found), "{bug:?} was not found");

@@ -27,7 +27,7 @@ pub(super) struct RepositorySession {
 
 struct OfferedRepository {
     storage: Arc<dyn RepositoryStorage>,
-    /// The index files that the `Worker` knows of. Its snapshot may use any blob in them.
+    /// The index files that the worker knows of. Its snapshot may use any blob in them.
     index: BTreeSet<Id>,
     snapshot: Option<(RepositoryFileName, Bytes)>,
 }
@@ -92,7 +92,7 @@ impl RepositorySession {
         }
     }
 
-    /// Executes an admitted request. The inner result is for the `Worker`, and `None` is a missing file.
+    /// Executes an admitted request. The inner result is for the worker, and `None` is a missing file.
     pub fn execute(
         &mut self,
         request: &StorageRequest,
@@ -130,7 +130,7 @@ impl RepositorySession {
         })
     }
 
-    /// Ends an order that has succeeded. A backup gets all of its snapshots or none.
+    /// Ends a volume command that has succeeded. A backup gets all of its snapshots or none.
     pub fn finish(self, mut outcome: VolumeCommandOutcome) -> Result<VolumeCommandOutcome, SessionError> {
         if self.rights != RepositoryAccess::Append {
             outcome.snapshots = self.reported.unwrap_or(outcome.snapshots);

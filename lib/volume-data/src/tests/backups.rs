@@ -20,7 +20,7 @@ fn random_trees_that_keep_changing_are_restored_as_they_were_during_the_pause() 
         let mut application = Application::start(&site.files, seed);
 
         for tuning in [TUNING, REPEATING] {
-            let outcome = order(&site.job(), tuning, &[&site.repository], |message| {
+            let outcome = command(&site.job(), tuning, &[&site.repository], |message| {
                 application.on(message)
             })
             .unwrap();
@@ -56,7 +56,7 @@ fn restic_checks_and_restores_a_backup() {
     site.back_up();
     let mut application = Application::start(&site.files, 7);
 
-    order(&site.job(), REPEATING, &[&site.repository], |message| {
+    command(&site.job(), REPEATING, &[&site.repository], |message| {
         application.on(message)
     })
     .unwrap();
@@ -83,7 +83,7 @@ fn two_volumes_have_one_pause_and_one_time() {
     let mut messages = Vec::new();
     let job = backup_job(&[&a, &b], a.scratch());
 
-    let outcome = order(&job, TUNING, &[&a.repository, &b.repository], |message| {
+    let outcome = command(&job, TUNING, &[&a.repository, &b.repository], |message| {
         if let ControlMessage::Hold | ControlMessage::Release = message {
             messages.push(message.clone());
         }
@@ -127,7 +127,7 @@ fn an_unchanged_volume_costs_one_snapshot_file_and_no_scratch_space() {
         },
     );
 
-    order(&job, TUNING, &[&site.repository], |_| {}).unwrap();
+    command(&job, TUNING, &[&site.repository], |_| {}).unwrap();
 
     assert_eq!(
         (site.repository.files().len(), site.repository.count("snapshots")),
@@ -184,7 +184,7 @@ fn exchanged_directories_with_equal_files_are_noticed() {
     let (snapshot, expected) = site.back_up();
     assert_same(&site.restore(&snapshot).unwrap(), &expected, 0);
 
-    let outcome = order(&site.job(), TUNING, &[&site.repository], |message| {
+    let outcome = command(&site.job(), TUNING, &[&site.repository], |message| {
         (*message == ControlMessage::Hold).then(exchange).unwrap_or(())
     });
 
@@ -211,7 +211,7 @@ fn a_file_that_the_live_pass_could_not_read_is_captured() {
             .map_or(Ok(()), |(a, b)| fs::rename(a, b))
     });
 
-    let outcome = order(&site.job(), TUNING, &[&site.repository], |message| {
+    let outcome = command(&site.job(), TUNING, &[&site.repository], |message| {
         if *message == ControlMessage::Hold {
             fs::rename(&away, &there).unwrap();
         }
@@ -256,7 +256,7 @@ fn writes_to_a_mapped_file_are_noticed() {
     cool_down();
     let mut held = Description::new();
 
-    let outcome = order(
+    let outcome = command(
         &site.job(),
         TUNING,
         &[&site.repository],
@@ -297,7 +297,7 @@ fn holes_and_sockets_survive_a_capture_and_a_restore() {
         },
     );
 
-    let outcome = order(&job, TUNING, &[&site.repository], |message| {
+    let outcome = command(&job, TUNING, &[&site.repository], |message| {
         if *message == ControlMessage::Hold {
             file.write_all_at(b"data", 9_000_000).unwrap();
         }
@@ -311,7 +311,7 @@ fn holes_and_sockets_survive_a_capture_and_a_restore() {
         snapshot: outcome.unwrap().snapshots[0].id.clone(),
     };
 
-    order(&job, TUNING, &[&site.repository], |_| {}).unwrap();
+    command(&job, TUNING, &[&site.repository], |_| {}).unwrap();
     assert_same(&describe(&files), &describe(&site.files), 0);
     assert!(files.join("sparse").metadata().unwrap().blocks() <= 128);
 }
@@ -365,7 +365,7 @@ fn terabytes_of_holes_are_neither_read_nor_written() {
 
     // The first backup reads the files, the second takes them from the first, and the third captures one.
     for round in 0..3 {
-        let outcome = order(&site.job(), TUNING, &[&site.repository], |message| {
+        let outcome = command(&site.job(), TUNING, &[&site.repository], |message| {
             if *message == ControlMessage::Hold && round == 2 {
                 let file = fs::File::options()
                     .write(true)
@@ -386,7 +386,7 @@ fn terabytes_of_holes_are_neither_read_nor_written() {
             snapshot: id,
         };
 
-        order(&job, TUNING, &[&site.repository], |_| {}).unwrap();
+        command(&job, TUNING, &[&site.repository], |_| {}).unwrap();
 
         for (path, ..) in files {
             assert_eq!(
@@ -417,7 +417,7 @@ fn terabytes_of_holes_are_neither_read_nor_written() {
             .unwrap();
     }
 
-    let error = order(&site.job(), TUNING, &[&site.repository], |_| {})
+    let error = command(&site.job(), TUNING, &[&site.repository], |_| {})
         .unwrap_err()
         .to_string();
 
@@ -448,7 +448,7 @@ fn with_a_cache_the_requests_of_a_backup_do_not_grow_with_the_kept_ones() {
 
         calls.store(0, Ordering::Relaxed);
 
-        let outcome = order_with(
+        let outcome = command_with(
             &site.job(),
             TUNING,
             &[cached.clone() as Arc<dyn crate::storage::RepositoryStorage>],
@@ -509,7 +509,7 @@ fn a_capture_beyond_its_room_or_its_time_fails_and_leaves_no_snapshot() {
         (small, TUNING, "free space on that disk"),
         (site.job(), hurried, "paused for 0 s"),
     ] {
-        let result = order(&job, tuning, &[&site.repository], |message| {
+        let result = command(&job, tuning, &[&site.repository], |message| {
             if *message == ControlMessage::Hold {
                 site.write("file", [1; 2000]);
             }

@@ -1,4 +1,4 @@
-//! Volumes in an image of xfs, whose files can be cloned.
+//! Volumes in a volume file of xfs, whose files can be cloned.
 
 use std::os::unix::fs::FileExt as _;
 
@@ -16,8 +16,8 @@ impl Drop for Mount {
     }
 }
 
-/// Moves the volume into a new image. The result must be dropped before the site.
-fn mount_image(site: &mut Site) -> Option<Mount> {
+/// Moves the volume into a new volume file. The result must be dropped before the site.
+fn mount_volume_file(site: &mut Site) -> Option<Mount> {
     let image = site.directory.path().join("image");
     let mount = site.empty_directory();
     fs::File::create(&image).unwrap().set_len(320 << 20).unwrap();
@@ -39,7 +39,7 @@ fn mount_image(site: &mut Site) -> Option<Mount> {
 fn changed_files_are_cloned_and_the_clones_yield_to_the_application() {
     let mut site = Site::new();
 
-    let Some(mount) = mount_image(&mut site) else {
+    let Some(mount) = mount_volume_file(&mut site) else {
         return;
     };
 
@@ -69,7 +69,7 @@ fn changed_files_are_cloned_and_the_clones_yield_to_the_application() {
         _ => {}
     };
 
-    let outcome = order(&job, TUNING, &[&site.repository], &mut on).unwrap();
+    let outcome = command(&job, TUNING, &[&site.repository], &mut on).unwrap();
     let copy = transfer(&site, TUNING, QuiesceMode::Paused, |message, _| on(message)).unwrap();
     assert_same(&describe(&copy), &held, 0);
     let restored = site.empty_directory();
@@ -80,14 +80,14 @@ fn changed_files_are_cloned_and_the_clones_yield_to_the_application() {
         snapshot: outcome.snapshots[0].id.clone(),
     };
 
-    order(&restore, TUNING, &[&site.repository], |_| {}).unwrap();
+    command(&restore, TUNING, &[&site.repository], |_| {}).unwrap();
     let mut expected = Random(0).bytes(3 << 20);
     expected[5..11].copy_from_slice(b"before");
     assert!(fs::read(restored.join("table")).unwrap() == expected);
     assert_eq!(fs::read_dir(&mount.0).unwrap().count(), 1);
 
     // The worker needs the server before it reads the clone, and so waits for this callback.
-    let result = order(&job, TUNING, &[&site.repository], |message| match message {
+    let result = command(&job, TUNING, &[&site.repository], |message| match message {
         ControlMessage::Hold => table.write_all_at(b"again", 5).unwrap(),
         ControlMessage::Release => {
             let space = rustix::fs::statvfs(&site.files).unwrap();
@@ -133,7 +133,7 @@ fn a_mount_in_a_volume_is_left_out_with_a_warning() {
     }
 
     let _mount = Mount(site.files.join("mounted"));
-    let outcome = order(&site.job(), TUNING, &[&site.repository], |_| {}).unwrap();
+    let outcome = command(&site.job(), TUNING, &[&site.repository], |_| {}).unwrap();
     assert!(outcome.warnings[0].contains("\"mounted\""), "{outcome:?}");
     assert_eq!(site.restore(&outcome.snapshots[0].id).unwrap().len(), 1);
 }

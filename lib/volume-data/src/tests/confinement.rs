@@ -139,7 +139,7 @@ fn the_forbidden_requests_of_a_node_are_refused() {
         ),
     ];
 
-    // With the valid snapshot at its end, an order would succeed if the request before were permitted.
+    // With the valid snapshot at its end, a volume command would succeed if the request before were permitted.
     let valid = (
         0,
         StorageOperation::Put(named(RepositoryFileKind::Snapshot, b"valid")),
@@ -331,7 +331,7 @@ fn a_tree_that_is_too_deep_fails_with_its_path() {
     assert_eq!(site.restore(&snapshot).unwrap(), expected);
     site.write(&format!("{}file", "d/".repeat(256)), "content");
 
-    let error = order(&site.job(), TUNING, &[&site.repository], |_| {})
+    let error = command(&site.job(), TUNING, &[&site.repository], |_| {})
         .unwrap_err()
         .to_string();
 

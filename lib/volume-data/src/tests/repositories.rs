@@ -128,7 +128,7 @@ fn a_backup_whose_destination_fails_at_any_request_leaves_all_snapshots_or_none(
         *b.repository.files.lock().unwrap() = empty.clone();
         let has_failed = fail_at(&a.repository, number, false);
 
-        let result = order(
+        let result = command(
             &backup_job(&[&b, &a], a.scratch()),
             TUNING,
             &[&b.repository, &a.repository],
@@ -182,7 +182,7 @@ fn a_large_backup_to_a_full_destination_ends_with_the_reason() {
         }
     });
 
-    let error = order(&site.job(), TUNING, &[&site.repository], |_| {})
+    let error = command(&site.job(), TUNING, &[&site.repository], |_| {})
         .unwrap_err()
         .to_string();
 
@@ -238,7 +238,7 @@ fn a_prune_that_is_interrupted_at_any_request_damages_nothing() {
 fn a_backup_fails_if_a_prune_has_marked_what_it_uses() {
     let (site, first, (second, _)) = with_two_backups();
 
-    let result = order(&site.job(), TUNING, &[&site.repository], |message| {
+    let result = command(&site.job(), TUNING, &[&site.repository], |message| {
         if let ControlMessage::Done(_) = message {
             let run = || maintain(&site.repository, prune(&[&first, &second], PRUNE_GRACE)).unwrap();
             std::thread::scope(|scope| scope.spawn(run).join().unwrap());
@@ -434,7 +434,7 @@ fn a_file_that_reads_like_an_empty_directory_survives_a_prune() {
     site.write("graphs/cold.json", EMPTY);
     let (third, _) = site.back_up();
 
-    let outcome = order(&site.job(), TUNING, &[&site.repository], |message| {
+    let outcome = command(&site.job(), TUNING, &[&site.repository], |message| {
         if *message == ControlMessage::Hold {
             site.write("hot.json", EMPTY);
         }

@@ -1,4 +1,4 @@
-//! The limits of a `Worker`'s process.
+//! The limits of a worker's process.
 //!
 //! Memory is measured, not limited by the kernel. Under `RLIMIT_DATA`, the allocator maps each buffer anew, which costs a page fault
 //! for every 4 KiB of a volume, and a failed allocation would end the process without a reason for the user.
@@ -21,11 +21,11 @@ const MEMORY_MIB_MAX: u64 = 1024;
 const PROCESSORS_MAX: usize = 4;
 const WATCH_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Sets the limits that later threads inherit. A `Worker` can do its job without any of them, so errors are ignored.
+/// Sets the limits that later threads inherit. A worker can do its job without any of them, so errors are ignored.
 pub(super) fn apply() {
     let _ = limit_processors();
 
-    // If the host runs out of memory, the kernel should end the `Worker` and no application.
+    // If the host runs out of memory, the kernel should end the worker and no application.
     let _ = std::fs::write("/proc/self/oom_score_adj", "1000");
 
     // Each clone of a file is kept by an open descriptor.
@@ -95,7 +95,7 @@ fn memory_mib() -> Option<u64> {
     kib.parse::<u64>().ok().map(|kib| kib >> 10)
 }
 
-/// Starts with the present processor, so that several `Worker` processes use different ones.
+/// Starts with the present processor, so that several worker processes use different ones.
 fn limit_processors() -> nix::Result<()> {
     let this = Pid::from_raw(0);
     let allowed = sched_getaffinity(this)?;
