@@ -8,7 +8,7 @@
 //! |---|---|
 //! | `repository`, `password`, `tags` | the files of the repositories, the Secret that opens them, and what a snapshot says about itself |
 //! | `cache` | the files of a bucket that each backup reads |
-//! | `orders`, `progress`, `status` | back up or restore once, and record the progress and the result in the volume |
+//! | `volume_commands`, `progress`, `status` | back up or restore once, and record the progress and the result in the volume |
 //! | `coverage`, `plan`, `queue`, `schedule` | decide which volumes are backed up, when and by which server, and do so |
 //! | `retention`, `cleanup` | decide which backups have expired, and remove them |
 //! | `verification`, `completeness`, `routine` | check a repository, check that a backup lacks nothing, and do both regularly |

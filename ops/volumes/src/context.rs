@@ -135,7 +135,7 @@ impl VolumeOpsContext {
             .step("cannot check the destination")?
     }
 
-    /// Whether all servers understand copies of volumes.
+    /// Whether all servers understand datasets.
     pub fn is_enabled(&self) -> bool {
         self.store.has(Feature::VolumeCopies)
     }

@@ -35,7 +35,7 @@ pub struct BuiltInVolume {
     pub name: VolumeName,
     /// Tells it from a volume that was created again with this name.
     pub uid: String,
-    /// The `Dataset` that pods get.
+    /// The dataset that pods get.
     pub place: Dataset,
     /// The host name label of its node.
     pub hostname: String,
@@ -58,7 +58,7 @@ pub struct VolumeNode {
     pub name: String,
     /// Whether it has the condition Ready.
     pub is_ready: bool,
-    /// `None` if its agent takes no orders.
+    /// `None` if its agent takes no volume commands.
     pub space: Option<VolumeSpace>,
 }
 
@@ -287,17 +287,17 @@ mod tests {
 
     use super::*;
 
-    /// Each word is a pod and each letter a claim. `x` is excluded.
-    fn linked(pods: &str, first: &str) -> String {
+    /// Each pod is the list of its claims. The claim `excluded` belongs to no group.
+    fn linked(pods: &[Vec<&str>], first: &str) -> Vec<String> {
         let pods: Vec<Vec<String>> = pods
-            .split(' ')
-            .map(|pod| pod.chars().map(String::from).collect())
+            .iter()
+            .map(|claims| claims.iter().copied().map(String::from).collect())
             .collect();
 
         let mut found = BTreeSet::from([first.to_owned()]);
 
         visit_linked(&pods, first, &mut |claim| {
-            claim != "x" && found.insert(claim.to_owned())
+            claim != "excluded" && found.insert(claim.to_owned())
         });
 
         found.into_iter().collect()
@@ -306,15 +306,24 @@ mod tests {
     #[test]
     fn every_member_of_a_group_finds_the_same_group() {
         for (pods, groups) in [
-            ("a b", &["a", "b", "c"][..]),
-            ("ab", &["ab"]),
-            ("cd ab bc e", &["abcd", "e"]),
-            ("ab ba aa", &["ab"]),
-            ("axb xc", &["ab", "c"]),
+            (vec![vec!["a"], vec!["b"]], vec![vec!["a"], vec!["b"], vec!["c"]]),
+            (vec![vec!["a", "b"]], vec![vec!["a", "b"]]),
+            (
+                vec![vec!["c", "d"], vec!["a", "b"], vec!["b", "c"], vec!["e"]],
+                vec![vec!["a", "b", "c", "d"], vec!["e"]],
+            ),
+            (
+                vec![vec!["a", "b"], vec!["b", "a"], vec!["a", "a"]],
+                vec![vec!["a", "b"]],
+            ),
+            (
+                vec![vec!["a", "excluded", "b"], vec!["excluded", "c"]],
+                vec![vec!["a", "b"], vec!["c"]],
+            ),
         ] {
             for group in groups {
-                for first in group.chars() {
-                    assert_eq!(linked(pods, &first.to_string()), *group, "{pods} from {first}");
+                for first in &group {
+                    assert_eq!(linked(&pods, first), group, "{pods:?} from {first}");
                 }
             }
         }

@@ -1,12 +1,17 @@
-//! Backups, restores and moves of the data in volumes. Servers run them; nodes only execute their orders.
+//! Backs up, restores and moves the data in built-in volumes.
 //!
-//! | Modules | Responsibility |
+//! This crate runs on the servers, which make all decisions. A node only executes the volume commands that a server sends it;
+//! the crate `volume-data` defines them. Start with [`operations`] for what a user requests, and with [`backups`] for what runs
+//! on a schedule.
+//!
+//! | Module | Responsibility |
 //! |---|---|
-//! | `context`, `turns` | the server that runs the tasks, and the volumes that they work on |
-//! | `inventory` | reads volumes, their nodes and their pods from the store |
-//! | `nodes` | gives orders to nodes |
-//! | `backups` | writes, lists, restores and removes the backups of volumes |
-//! | `operations` | executes moves, restores, recoveries, clones and manual backups |
+//! | [`operations`] | executes moves, restores, recoveries, clones and manual backups |
+//! | [`backups`] | writes, lists, restores and removes the backups of volumes |
+//! | [`inventory`] | reads volumes, their nodes and their pods from the store |
+//! | [`nodes`] | sends volume commands to nodes |
+//! | `context` | what these tasks need from the server that runs them |
+//! | `locks` | lets only one task of a server work on a volume at a time |
 
 pub mod backups;
 mod context;

@@ -21,24 +21,51 @@ impl VolumeLocks {
         let mut changes = self.0.subscribe();
 
         let take = |taken: &mut BTreeSet<VolumeName>| {
-            let is_free = !volumes.iter().any(|volume| taken.contains(volume));
-            taken.extend(volumes.iter().filter(|_| is_free).cloned());
-            is_free
+            if volumes.iter().any(|volume| taken.contains(volume)) {
+                return false;
+            }
+
+            taken.extend(volumes.iter().cloned());
+            true
         };
 
         while !self.0.send_if_modified(take) {
             changes.changed().await.expect("the sender is borrowed");
         }
 
-        VolumeLockGuard {
+        let guard = VolumeLockGuard {
             locks: self.clone(),
             volumes,
+        };
+
+        if cfg!(debug_assertions) {
+            guard.check();
+        }
+
+        guard
+    }
+}
+
+impl VolumeLockGuard {
+    /// If two guards had the same volume, the first one to be dropped would unlock it, and the other would fail this check.
+    fn check(&self) {
+        let taken = self.locks.0.borrow();
+
+        for volume in &self.volumes {
+            assert!(
+                taken.contains(volume),
+                "the volume {volume} is locked as long as its guard lives"
+            );
         }
     }
 }
 
 impl Drop for VolumeLockGuard {
     fn drop(&mut self) {
+        if cfg!(debug_assertions) && !std::thread::panicking() {
+            self.check();
+        }
+
         self.locks
             .0
             .send_modify(|taken| taken.retain(|volume| !self.volumes.contains(volume)));
@@ -54,12 +81,25 @@ mod tests {
     #[tokio::test]
     async fn a_task_that_waits_holds_none_of_its_volumes() {
         let locks = VolumeLocks::default();
-        let take = |names: &str| Box::pin(locks.take(names.chars().map(VolumeName::new).collect()));
-        let first = take("ab").await;
-        let mut waiting = take("bc");
+        let take =
+            |names: &[&str]| Box::pin(locks.take(names.iter().copied().map(VolumeName::new).collect()));
+
+        let first = take(&["a", "b"]).await;
+        let mut waiting = take(&["b", "c"]);
         assert!((&mut waiting).now_or_never().is_none());
-        assert!(take("c").now_or_never().is_some());
+        assert!(take(&["c"]).now_or_never().is_some());
+
         drop(first);
         assert!(waiting.now_or_never().is_some());
+    }
+
+    #[tokio::test]
+    #[should_panic(expected = "is locked as long as its guard lives")]
+    async fn a_volume_that_is_unlocked_under_its_guard_fails_the_check() {
+        let locks = VolumeLocks::default();
+        let guard = locks.take(vec![VolumeName::new("a")]).await;
+        locks.0.send_modify(BTreeSet::clear);
+
+        guard.check();
     }
 }

@@ -1,8 +1,8 @@
-//! Gives an order to a node, and keeps its stream alive until the order ends.
+//! Sends a volume command to a node, and keeps its stream alive until the command ends.
 //!
-//! The end of a stream cancels its order, so a node does not go on working for a server that has crashed. The server therefore
-//! sends a frame every few seconds even if it has nothing to say. A stream that breaks leaves the result unknown, which is safe
-//! because each order can be repeated.
+//! The end of a stream cancels its volume command, so a node does not go on working for a server that has crashed. The server
+//! therefore sends a frame every few seconds even if it has nothing to say. A stream that breaks leaves the result unknown,
+//! which is safe because each volume command can be repeated.
 
 use std::convert::Infallible;
 use std::io;
@@ -19,17 +19,17 @@ use volume_data::volume_commands::{self, ControlMessage, VolumeCommand, VolumeCo
 
 use crate::context::VolumeOpsContext;
 
-/// The node cancels an order after 30 seconds without a frame.
+/// The node cancels a volume command after 30 seconds without a frame.
 const ALIVE_EVERY: Duration = Duration::from_secs(2);
 /// The time for one frame of the node. The largest one fits into it at 150 kbit/s.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 /// Frames that wait in each direction. Each has up to 1 MiB.
 const WAITING_MAX: usize = 2;
 
-/// Why an order has not succeeded.
+/// Why a volume command has not succeeded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NodeCommandError {
-    /// The stream could not be opened, or has ended early. The node may have executed the order.
+    /// The stream could not be opened, or has ended early. The node may have executed the volume command.
     #[error("no connection to node {node}: {why}")]
     Unreachable {
         /// The name of the node.
@@ -37,7 +37,7 @@ pub enum NodeCommandError {
         /// The error of the connection, as text.
         why: String,
     },
-    /// The node has ended the order.
+    /// The node has ended the volume command.
     #[error("node {node}: {reason}")]
     Failed {
         /// The name of the node.
@@ -54,20 +54,20 @@ pub struct NodeSender {
     frames: mpsc::Sender<VolumeFrame>,
 }
 
-/// Receives the frames of the node. Dropping it ends the stream, which cancels the order.
+/// Receives the frames of the node. Dropping it ends the stream, which cancels the volume command.
 pub struct NodeReceiver {
     node: String,
     frames: mpsc::Receiver<io::Result<VolumeFrame>>,
     _relay: AbortOnDropHandle<()>,
 }
 
-/// Executes an order that has no data.
+/// Executes a volume command that has no data.
 pub async fn execute(
     context: &VolumeOpsContext,
     node: &str,
-    order: VolumeCommand,
+    command: VolumeCommand,
 ) -> Result<VolumeCommandOutcome, NodeCommandError> {
-    let (_, mut receiver) = open(context, node, order).await?;
+    let (_, mut receiver) = open(context, node, command).await?;
 
     loop {
         if let VolumeFrame::Control(ControlMessage::Done(outcome)) = receiver.next().await? {
@@ -76,25 +76,25 @@ pub async fn execute(
     }
 }
 
-/// Opens a stream to the node and sends the order. A task keeps the stream alive until the [`Receiver`] is dropped.
+/// Opens a stream to the node and sends the volume command. A task keeps the stream alive until the [`NodeReceiver`] is dropped.
 pub async fn open(
     context: &VolumeOpsContext,
     node: &str,
-    order: VolumeCommand,
+    command: VolumeCommand,
 ) -> Result<(NodeSender, NodeReceiver), NodeCommandError> {
-    Ok(begin(connect(context, node).await?, node, order))
+    Ok(begin(connect(context, node).await?, node, command))
 }
 
-/// Begins an order whose caller reads the stream and keeps it alive.
+/// Begins a volume command whose caller reads the stream and keeps it alive.
 pub(crate) async fn open_stream(
     context: &VolumeOpsContext,
     node: &str,
-    order: VolumeCommand,
+    command: VolumeCommand,
 ) -> Result<NodeStream, NodeCommandError> {
     let mut stream = connect(context, node).await?;
-    let order = VolumeFrame::Control(ControlMessage::Order(order));
+    let command = VolumeFrame::Control(ControlMessage::Order(command));
 
-    let written = timeout(SILENCE_MAX, order.write(&mut stream))
+    let written = timeout(SILENCE_MAX, command.write(&mut stream))
         .await
         .unwrap_or_else(|late| Err(late.into()));
 
@@ -113,7 +113,7 @@ async fn connect(context: &VolumeOpsContext, node: &str) -> Result<NodeStream, N
 pub(crate) fn begin(
     stream: impl AsyncRead + AsyncWrite + Send + 'static,
     node: &str,
-    order: VolumeCommand,
+    command: VolumeCommand,
 ) -> (NodeSender, NodeReceiver) {
     let (sender, outgoing) = mpsc::channel(WAITING_MAX);
     let (incoming, frames) = mpsc::channel(WAITING_MAX);
@@ -123,7 +123,7 @@ pub(crate) fn begin(
 
         // After a failed write, the reason of the node may still arrive.
         let writing = async {
-            let Err(error) = write_all(to, order, outgoing).await;
+            let Err(error) = write_all(to, command, outgoing).await;
             tracing::debug!(%error, "cannot write to the stream of an order");
             std::future::pending().await
         };
@@ -151,10 +151,10 @@ pub(crate) fn begin(
 
 async fn write_all(
     mut to: impl AsyncWrite + Unpin,
-    order: VolumeCommand,
+    command: VolumeCommand,
     mut frames: mpsc::Receiver<VolumeFrame>,
 ) -> io::Result<Infallible> {
-    let mut frame = VolumeFrame::Control(ControlMessage::Order(order));
+    let mut frame = VolumeFrame::Control(ControlMessage::Order(command));
 
     loop {
         frame.write(&mut to).await?;
@@ -190,7 +190,7 @@ fn unreachable(node: &str, why: impl std::fmt::Display) -> NodeCommandError {
 }
 
 impl NodeSender {
-    /// Waits until the stream has room. After an error, the [`Receiver`] has the reason.
+    /// Waits until the stream has room. After an error, the [`NodeReceiver`] has the reason.
     pub async fn send(&self, frame: VolumeFrame) -> Result<(), NodeCommandError> {
         self.frames
             .send(frame)
@@ -238,17 +238,17 @@ mod tests {
 
     use super::*;
 
-    fn order() -> VolumeCommand {
+    fn command() -> VolumeCommand {
         VolumeCommand::AwaitIdle(Dataset::parse("pvc-a").unwrap())
     }
 
     #[tokio::test(start_paused = true)]
     async fn the_server_is_heard_while_it_waits_and_gives_up_a_silent_node() {
         let (own, mut node) = tokio::io::duplex(1 << 16);
-        let (_, mut receiver) = begin(own, "n", order());
+        let (_, mut receiver) = begin(own, "n", command());
 
         for expected in [
-            ControlMessage::Order(order()),
+            ControlMessage::Order(command()),
             ControlMessage::Alive,
             ControlMessage::Alive,
         ] {
@@ -274,7 +274,7 @@ mod tests {
             .unwrap();
 
         drop(node);
-        let (_, mut receiver) = begin(own, "n", order());
+        let (_, mut receiver) = begin(own, "n", command());
 
         assert_eq!(
             receiver.next().await,
@@ -288,7 +288,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn dropping_the_receiver_ends_the_stream() {
         let (own, mut node) = tokio::io::duplex(1 << 16);
-        let (sender, receiver) = begin(own, "n", order());
+        let (sender, receiver) = begin(own, "n", command());
         assert!(VolumeFrame::read(&mut node).await.unwrap().is_some());
         drop(receiver);
         assert_eq!(VolumeFrame::read(&mut node).await.unwrap(), None);

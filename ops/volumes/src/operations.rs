@@ -1,7 +1,7 @@
 //! Moves, restores, recoveries, clones and backups on request. Each is a [`record`] in the store, which any server can continue.
 //!
 //! 1. The leader admits a pending operation. It chooses the nodes, the id of the new data, and the server that executes it.
-//! 2. That server fills the new `VolumeCopy` of each volume while the pods run.
+//! 2. That server fills the new dataset of each volume while the pods run.
 //! 3. It locks the volumes, deletes their pods, waits until the nodes have released the old data, and completes the new data.
 //! 4. One transaction changes all volumes and the record. It requires the versions that the server has read, so a server whose
 //!    attempt was ended meanwhile changes nothing.
@@ -17,7 +17,7 @@
 //! | `record`, `objects` | the record, and the other objects as the decisions see them |
 //! | `plan` | all decisions, as pure functions |
 //! | `environment`, `live` | what the decisions act on, and its implementation in a server |
-//! | `dispatcher`, `executor`, `transfer` | follow all records, execute one attempt, and give its orders to the nodes |
+//! | `dispatcher`, `executor`, `transfer` | follow all records, execute one attempt, and send its volume commands to the nodes |
 //! | `triggers`, `restored` | create operations for clones, for nodes that are out of service, and for a restored cluster |
 
 mod dispatcher;

@@ -84,47 +84,69 @@ mod tests {
 
     use super::*;
 
-    /// Each letter is a server with a node of that name. Capital ones are dead.
-    fn servers(letters: &str) -> Vec<MemberServer> {
-        let server = |letter: char| {
-            let name = letter.to_ascii_lowercase().to_string();
-
-            MemberServer {
-                id: format!("id-{name}"),
-                node: Some(name.clone()),
-                name,
-                is_live: letter.is_lowercase(),
-            }
-        };
-
-        letters.chars().map(server).collect()
+    /// A server on a node of the same name.
+    fn live(name: &str) -> MemberServer {
+        MemberServer {
+            id: format!("id-{name}"),
+            node: Some(name.to_owned()),
+            name: name.to_owned(),
+            is_live: true,
+        }
     }
 
-    fn chosen(letters: &str, volume: u32, last: Option<&str>, avoided: Option<&str>) -> String {
-        let servers = servers(letters);
+    fn dead(name: &str) -> MemberServer {
+        MemberServer {
+            is_live: false,
+            ..live(name)
+        }
+    }
 
-        in_charge(&servers, &format!("pvc-{volume}"), last, avoided)
+    fn chosen(servers: &[MemberServer], volume: u32, last: Option<&str>, avoided: Option<&str>) -> String {
+        in_charge(servers, &format!("pvc-{volume}"), last, avoided)
             .map(|one| one.name.clone())
             .unwrap_or_default()
     }
 
     #[test]
     fn the_last_server_stays_while_it_is_alive_and_on_another_host() {
-        for (letters, last, avoided, allowed) in [
-            ("a", None, Some("a"), "a"),
-            ("abc", Some("b"), None, "b"),
-            ("abc", Some("b"), Some("a"), "b"),
-            ("abc", Some("a"), Some("a"), "bc"),
-            ("aBc", Some("b"), Some("a"), "c"),
-            ("aBC", Some("b"), Some("a"), "a"),
-            ("ab", Some("removed"), Some("b"), "a"),
-        ] {
+        for (case, (servers, last, avoided, allowed)) in [
+            (vec![live("a")], None, Some("a"), vec!["a"]),
+            (vec![live("a"), live("b"), live("c")], Some("b"), None, vec!["b"]),
+            (
+                vec![live("a"), live("b"), live("c")],
+                Some("b"),
+                Some("a"),
+                vec!["b"],
+            ),
+            (
+                vec![live("a"), live("b"), live("c")],
+                Some("a"),
+                Some("a"),
+                vec!["b", "c"],
+            ),
+            (
+                vec![live("a"), dead("b"), live("c")],
+                Some("b"),
+                Some("a"),
+                vec!["c"],
+            ),
+            (
+                vec![live("a"), dead("b"), dead("c")],
+                Some("b"),
+                Some("a"),
+                vec!["a"],
+            ),
+            (vec![live("a"), live("b")], Some("removed"), Some("b"), vec!["a"]),
+        ]
+        .into_iter()
+        .enumerate()
+        {
             for volume in 0..20 {
-                let one = chosen(letters, volume, last, avoided);
+                let one = chosen(&servers, volume, last, avoided);
 
                 assert!(
-                    !one.is_empty() && allowed.contains(&one),
-                    "{letters} {last:?} {avoided:?}: {one}"
+                    allowed.contains(&one.as_str()),
+                    "case {case}, {last:?} {avoided:?}: {one}"
                 );
             }
         }
@@ -135,9 +157,15 @@ mod tests {
         let mut counts = BTreeMap::new();
 
         for volume in 0..300 {
-            let first = chosen("abc", volume, None, None);
-            assert_eq!(chosen("cab", volume, None, None), first);
-            assert_eq!(chosen("abC", volume, None, None) == first, first != "c");
+            let first = chosen(&[live("a"), live("b"), live("c")], volume, None, None);
+            assert_eq!(
+                chosen(&[live("c"), live("a"), live("b")], volume, None, None),
+                first
+            );
+            assert_eq!(
+                chosen(&[live("a"), live("b"), dead("c")], volume, None, None) == first,
+                first != "c"
+            );
             *counts.entry(first).or_insert(0) += 1;
         }
 
@@ -165,16 +193,16 @@ mod tests {
             (None, None, Some((u32::MAX, 0)), 900),
             (Some(600), None, Some((1, 0)), 3000),
         ] {
-            let past = RecentBackups {
+            let recent = RecentBackups {
                 recorded: recorded.map(SignedDuration::from_secs),
                 own: own.map(Duration::from_secs),
                 failed: failed.map(|(count, since)| (count, Duration::from_secs(since))),
             };
 
             assert_eq!(
-                next_in(Duration::from_hours(1), past).as_secs(),
+                next_in(Duration::from_hours(1), recent).as_secs(),
                 expected,
-                "{past:?}"
+                "{recent:?}"
             );
         }
 

@@ -59,7 +59,7 @@ pub struct VolumeRepository {
     tree: BackupFolder,
 }
 
-/// The files of a repository as a `Worker` uses them.
+/// The files of a repository as a worker uses them.
 struct RepositoryFiles {
     tree: BackupFolder,
     keeps_reserve: bool,
@@ -175,7 +175,7 @@ impl VolumeRepository {
         })
     }
 
-    /// Executes a task in a `Worker` on this host.
+    /// Executes a task in a worker on this host.
     pub(super) async fn execute(
         &self,
         password: &RepositoryPassword,

@@ -56,9 +56,9 @@ struct TrackedVolume {
     completed: Option<Instant>,
     /// The number of failures since, and the time of the last one.
     failed: Option<(u32, Instant)>,
-    /// The `Dataset` that these are about.
+    /// The dataset that these are about.
     place: Option<Dataset>,
-    /// The time of the last backup of an earlier `Dataset`.
+    /// The time of the last backup of an earlier dataset.
     outdated: Option<Timestamp>,
 }
 
@@ -263,7 +263,7 @@ impl VolumeBackupScheduler<'_> {
         let volume = BuiltInVolume::read(state, name);
 
         if let Some(volume) = &volume {
-            self.volumes.entry(name.clone()).or_default().note_copy(volume);
+            self.volumes.entry(name.clone()).or_default().note_dataset(volume);
         }
 
         let earlier = self
@@ -437,9 +437,9 @@ impl VolumeBackupScheduler<'_> {
 }
 
 impl TrackedVolume {
-    /// A new `Dataset` is backed up at once. Otherwise a recovery would undo a restore, or need a backup on the host that is
+    /// A new dataset is backed up at once. Otherwise a recovery would undo a restore, or need a backup on the host that is
     /// lost.
-    fn note_copy(&mut self, volume: &BuiltInVolume) {
+    fn note_dataset(&mut self, volume: &BuiltInVolume) {
         if self
             .place
             .replace(volume.place.clone())

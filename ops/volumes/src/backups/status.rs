@@ -16,7 +16,7 @@ const ATTEMPTS_MAX: usize = 5;
 /// A node or an object store may send a text of any length.
 const TEXT_BYTES_MAX: usize = 600;
 
-/// Changes the status if the volume still names the same `VolumeCopy`, and reports a new failure as an event. An equal status is
+/// Changes the status if the volume still names the same dataset, and reports a new failure as an event. An equal status is
 /// not written. A failed write is only logged: the backup does not depend on it.
 pub(super) async fn write(
     context: &VolumeOpsContext,

@@ -144,10 +144,10 @@ fn back_up_exactly<'a>(
             .concat(),
         };
 
-        let order = VolumeCommand::Backup(group.iter().map(source).collect());
+        let command = VolumeCommand::Backup(group.iter().map(source).collect());
 
         let mut outcome = tokio::select! {
-            outcome = append(context, (&node, order), &repositories, progress) => outcome?,
+            outcome = append(context, (&node, command), &repositories, progress) => outcome?,
             failure = deletion(context, group) => return Err(failure),
         };
 
@@ -215,7 +215,7 @@ pub fn snapshots<'a>(
     })
 }
 
-/// Fills a new `VolumeCopy` on a node from a backup. A failure with [`FailureCode::Unavailable`] may pass.
+/// Fills a new dataset on a node from a backup. A failure with [`FailureCode::Unavailable`] may pass.
 pub fn restore<'a>(
     context: &'a VolumeOpsContext,
     source: &'a SnapshotLocation,
@@ -227,7 +227,7 @@ pub fn restore<'a>(
         let repository = VolumeBackupDestination::new(&source.destination).repository(&source.volume)?;
         let key = password_for_reading(context).await?.key(&source.volume);
 
-        let order = VolumeCommand::Restore {
+        let command = VolumeCommand::Restore {
             target,
             key,
             snapshot: source.snapshot.clone(),
@@ -235,7 +235,7 @@ pub fn restore<'a>(
 
         serve(
             context,
-            (node, order),
+            (node, command),
             (&[repository.storage()], RepositoryAccess::Read),
             progress,
         )
@@ -322,7 +322,7 @@ async fn prepare(
 
 async fn append(
     context: &VolumeOpsContext,
-    order: (&str, VolumeCommand),
+    command: (&str, VolumeCommand),
     repositories: &[VolumeRepository],
     progress: OnProgress<'_>,
 ) -> Result<VolumeCommandOutcome, Failure> {
@@ -337,18 +337,18 @@ async fn append(
     };
 
     let storages: Vec<Arc<dyn RepositoryStorage>> = repositories.iter().zip(&caches).map(storage).collect();
-    let outcome = serve(context, order, (&storages, RepositoryAccess::Append), progress).await?;
+    let outcome = serve(context, command, (&storages, RepositoryAccess::Append), progress).await?;
     drop(tokio::task::spawn_blocking(move || caches.iter().flatten().for_each(|cache| cache.trim())).await);
     Ok(outcome)
 }
 
 async fn serve(
     context: &VolumeOpsContext,
-    (node, order): (&str, VolumeCommand),
+    (node, command): (&str, VolumeCommand),
     (storages, rights): (&[Arc<dyn RepositoryStorage>], RepositoryAccess),
     progress: OnProgress<'_>,
 ) -> Result<VolumeCommandOutcome, Failure> {
-    let stream = nodes::open_stream(context, node, order).await?;
+    let stream = nodes::open_stream(context, node, command).await?;
 
     server::serve(stream, storages, rights, progress)
         .await

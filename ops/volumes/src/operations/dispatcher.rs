@@ -463,7 +463,7 @@ async fn clean_up(
     result
 }
 
-/// Gives the nodes their orders. A node that fails does not delay the others.
+/// Sends the nodes their volume commands. A node that fails does not delay the others.
 async fn dispose(
     environment: Arc<dyn OperationEnv>,
     id: String,
@@ -473,12 +473,12 @@ async fn dispose(
     let mut result = Ok(());
 
     for leftover in due {
-        let order = match leftover.order {
+        let command = match leftover.disposal {
             DatasetDisposal::Retire => VolumeCommand::Retire(leftover.place.clone()),
             DatasetDisposal::Discard => VolumeCommand::Discard(leftover.place.clone()),
         };
 
-        match transfer::execute(&*environment, &leftover.node, order).await {
+        match transfer::execute(&*environment, &leftover.node, command).await {
             Ok(_) => done.push(leftover),
             Err(failure) => result = Err(failure),
         }

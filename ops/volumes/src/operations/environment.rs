@@ -38,7 +38,8 @@ pub(super) trait OperationEnv: Send + Sync {
     /// It is no error if the pod exists.
     fn create_pod(&self, pod: Value) -> EnvFuture<'_, ()>;
 
-    fn open<'a>(&'a self, node: &'a str, order: VolumeCommand) -> EnvFuture<'a, (NodeSender, NodeReceiver)>;
+    fn open<'a>(&'a self, node: &'a str, command: VolumeCommand)
+    -> EnvFuture<'a, (NodeSender, NodeReceiver)>;
     /// The destination of the schedule.
     fn destination(&self) -> Option<PathBuf>;
 

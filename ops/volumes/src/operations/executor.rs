@@ -1,8 +1,9 @@
-//! Executes one attempt on the server that its record names: runs the orders, and commits the steps that `plan::attempt` decides.
+//! Executes one attempt on the server that its record names: runs the volume commands, and commits the steps that
+//! `plan::attempt` decides.
 //!
-//! A server that cannot write its signs of life ends its orders before the leader gives the attempt up, so that they do not
-//! compete with those of the next attempt. The data does not depend on this timing: the switch requires the version of the record
-//! that this server has read.
+//! A server that cannot write its signs of life ends its volume commands before the leader gives the attempt up, so that they
+//! do not compete with those of the next attempt. The data does not depend on this timing: the switch requires the version of
+//! the record that this server has read.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +24,7 @@ use super::plan::pods::PodDeletion;
 use super::record::{CANCEL, OperationPhase, OperationRecord, StoredOperation};
 use super::transfer::{self, VolumeTransfer};
 
-/// A server that has written nothing for this time ends its orders, before the leader gives the attempt up.
+/// A server that has written nothing for this time ends its volume commands, before the leader gives the attempt up.
 const LEASE: Duration = Duration::from_secs(15);
 /// The time between two looks at the objects while the pods run, and while they are stopped.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
@@ -37,7 +38,7 @@ struct AttemptExecutor<'a> {
     environment: &'a dyn OperationEnv,
     /// The last version that was read.
     operation: StoredOperation,
-    orders: &'a watch::Sender<TransferStatus>,
+    transfer_status: &'a watch::Sender<TransferStatus>,
     written: Instant,
     /// When the sign of life of the command last changed.
     followed: Instant,
@@ -65,20 +66,24 @@ pub(super) async fn run(
         return Ok(());
     }
 
-    let orders = Arc::new(watch::Sender::new(TransferStatus::default()));
+    let transfer_status = Arc::new(watch::Sender::new(TransferStatus::default()));
 
     // The data flows while this task waits for the store.
     let transferring = AbortOnDropHandle::new(tokio::spawn({
         let environment = environment.clone();
         let record = record.clone();
-        let orders = orders.clone();
-        async move { VolumeTransfer::new(&*environment, &record, &orders).run().await }
+        let transfer_status = transfer_status.clone();
+        async move {
+            VolumeTransfer::new(&*environment, &record, &transfer_status)
+                .run()
+                .await
+        }
     }));
 
     let mut attempt = AttemptExecutor {
         environment: &*environment,
         operation,
-        orders: &orders,
+        transfer_status: &transfer_status,
         written,
         followed: written,
         locked: None,
@@ -94,7 +99,7 @@ pub(super) async fn run(
         std::panic::resume_unwind(error.into_panic());
     }
 
-    // The leader may have had the new data removed before the orders of this server created it.
+    // The leader may have had the new data removed before the volume commands of this server created it.
     if !is_ended_here && !attempt.may_have_switched {
         for (node, target) in record.claims.iter().filter_map(|claim| claim.target()) {
             drop(
@@ -131,7 +136,7 @@ pub(super) async fn delete_pods(
 impl AttemptExecutor<'_> {
     /// Returns whether this server has ended the attempt in the store.
     async fn follow(&mut self) -> bool {
-        let mut changes = self.orders.subscribe();
+        let mut changes = self.transfer_status.subscribe();
 
         while self.written.elapsed() < LEASE {
             changes.mark_unchanged();
@@ -151,11 +156,11 @@ impl AttemptExecutor<'_> {
                         _ => false,
                     }
                 }
-                AttemptAction::Proceed => self.orders.send_if_modified(|orders| {
-                    let is_waiting = matches!(orders.stage, TransferStage::Filled);
+                AttemptAction::Proceed => self.transfer_status.send_if_modified(|status| {
+                    let is_waiting = matches!(status.stage, TransferStage::Filled);
 
                     if is_waiting {
-                        orders.stage = TransferStage::Draining;
+                        status.stage = TransferStage::Draining;
                     }
 
                     is_waiting
@@ -218,11 +223,11 @@ impl AttemptExecutor<'_> {
             self.locked = Some((VolumeUsers::of(&*objects, read), Instant::now()));
         }
 
-        let orders = self.orders.borrow().clone();
+        let transfer_status = self.transfer_status.borrow().clone();
 
         let inputs = AttemptInputs {
             now: self.environment.now(),
-            orders: &orders,
+            transfer_status: &transfer_status,
             since_write: self.written.elapsed(),
             locked: self.locked.as_ref().map(|(users, at)| (users, at.elapsed())),
             is_store_full: self.environment.is_store_full(),

@@ -241,8 +241,12 @@ impl OperationEnv for LiveOperationEnv {
         })
     }
 
-    fn open<'a>(&'a self, node: &'a str, order: VolumeCommand) -> EnvFuture<'a, (NodeSender, NodeReceiver)> {
-        Box::pin(async move { Ok(nodes::open(&self.context, node, order).await?) })
+    fn open<'a>(
+        &'a self,
+        node: &'a str,
+        command: VolumeCommand,
+    ) -> EnvFuture<'a, (NodeSender, NodeReceiver)> {
+        Box::pin(async move { Ok(nodes::open(&self.context, node, command).await?) })
     }
 
     fn destination(&self) -> Option<PathBuf> {

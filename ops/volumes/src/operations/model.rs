@@ -145,7 +145,10 @@ fn each_check_finds_its_planted_bug() {
     for (bug, violation) in [
         (OperationBug::IdleAtOnce, OperationViolation::LostWrite),
         (OperationBug::IgnoredLock, OperationViolation::TwoWriters),
-        (OperationBug::NoPreconditions, OperationViolation::NamedCopyIsGone),
+        (
+            OperationBug::NoPreconditions,
+            OperationViolation::NamedDatasetIsGone,
+        ),
         (OperationBug::PartialSwitch, OperationViolation::Mixed),
         (OperationBug::LastingLock, OperationViolation::Locked),
         (OperationBug::NoPodCreation, OperationViolation::PodIsNotBack),

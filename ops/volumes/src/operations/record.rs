@@ -70,7 +70,7 @@ pub struct OperationRecord {
     /// The number of attempts that have begun.
     #[serde(default, skip_serializing_if = "is_default")]
     pub attempt: u32,
-    /// The number of signs of life in this attempt. The server gives no order before the first one.
+    /// The number of signs of life in this attempt. The server sends no volume command before the first one.
     #[serde(default, skip_serializing_if = "is_default")]
     pub beat: u64,
     /// The time of the last write of a server.
@@ -94,7 +94,7 @@ pub struct OperationRecord {
     /// The pods without a controller that are still to be created again. Each has the uid of the pod that it replaces.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub pods: Vec<Value>,
-    /// The orders that nodes are still to get.
+    /// The volume commands that nodes are still to get.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub leftovers: Vec<LeftoverDataset>,
 }
@@ -120,7 +120,7 @@ pub enum OperationPhase {
     Cancelled,
 }
 
-/// A `Dataset` that no volume names.
+/// A dataset that no volume names.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeftoverDataset {
     /// The name of its node.
@@ -128,7 +128,8 @@ pub struct LeftoverDataset {
     /// Identifies the data on that node.
     pub place: Dataset,
     /// What becomes of it.
-    pub order: DatasetDisposal,
+    #[serde(rename = "order")]
+    pub disposal: DatasetDisposal,
 }
 
 /// What becomes of a [`LeftoverDataset`].
@@ -192,6 +193,10 @@ impl StoredOperation {
 
     /// Replaces the record, unless it has changed since it was read.
     pub(super) fn write(&self, record: OperationRecord, now: Timestamp) -> ConditionalWrite {
+        if cfg!(debug_assertions) {
+            record.check(&self.record);
+        }
+
         let mut object = self.object.clone();
 
         object["data"][RECORD] = OperationRecord {
@@ -288,6 +293,50 @@ impl OperationRecord {
         }
     }
 
+    /// Asserts that a server may write this record in the place of `previous`.
+    ///
+    /// A user or an earlier version may have written anything into `previous`. So only the change is checked, which this code
+    /// has made, and never the content.
+    fn check(&self, previous: &Self) {
+        assert_eq!(self.kind(), previous.kind(), "an operation keeps its kind");
+        assert_eq!(
+            self.namespace, previous.namespace,
+            "an operation keeps its namespace"
+        );
+
+        assert!(
+            previous.phase.may_become(self.phase),
+            "the phase {:?} cannot follow {:?}",
+            self.phase,
+            previous.phase
+        );
+
+        // A server recognizes by this number that its attempt has been given up.
+        if previous.phase == OperationPhase::Pending && self.phase.is_running() {
+            assert_eq!(
+                self.attempt,
+                previous.attempt.saturating_add(1),
+                "each attempt gets the next number"
+            );
+            assert_eq!(self.beat, 0, "an attempt begins without a sign of life");
+        } else {
+            assert_eq!(
+                self.attempt, previous.attempt,
+                "only the admission begins an attempt"
+            );
+        }
+
+        // The record expires by this time.
+        if self.phase.is_finished() && !previous.phase.is_finished() {
+            assert!(self.finished.is_some(), "an operation that ends records the time");
+        } else {
+            assert_eq!(
+                self.finished, previous.finished,
+                "only the end of an operation sets its time"
+            );
+        }
+    }
+
     pub(super) fn has_claim(&self, name: &str) -> bool {
         self.claims.iter().any(|claim| claim.name == name)
     }
@@ -302,6 +351,19 @@ impl OperationPhase {
     /// Whether a server executes an attempt.
     pub(super) fn is_running(self) -> bool {
         matches!(self, Self::Copying | Self::Stopping)
+    }
+
+    fn may_become(self, next: Self) -> bool {
+        match self {
+            Self::Pending => !matches!(next, Self::Stopping | Self::Starting),
+            // This includes `Starting`, in case a user has set the phase back after the volumes were locked.
+            Self::Copying => true,
+            // Only a rollback unlocks the volumes, and the next attempt needs a new admission.
+            Self::Stopping => next != Self::Copying,
+            // The volumes name the new datasets, so the operation can no longer fail or be cancelled.
+            Self::Starting => matches!(next, Self::Starting | Self::Done),
+            Self::Done | Self::Failed | Self::Cancelled => next == self,
+        }
     }
 }
 

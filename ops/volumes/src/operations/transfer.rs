@@ -1,4 +1,5 @@
-//! Gives the orders of one attempt to the nodes, and pipes the data from one node to another. It writes nothing to the store.
+//! Sends the volume commands of one attempt to the nodes, and pipes the data from one node to another. It writes nothing to the
+//! store.
 //!
 //! The data passes through the server because nodes may be behind NAT and need not reach each other. The transfer is a task apart
 //! from the executor, so the data keeps flowing while that waits for the store.
@@ -26,12 +27,12 @@ use crate::nodes::{NodeReceiver, NodeSender};
 /// A node reports its progress at least this often.
 const PROGRESS_WAIT: Duration = Duration::from_secs(5);
 
-/// The orders of an attempt.
+/// The volume commands of an attempt.
 pub(super) struct VolumeTransfer<'a> {
     environment: &'a dyn OperationEnv,
     record: &'a OperationRecord,
     /// The executor reads it, and changes `Filled` to `Draining`.
-    orders: &'a watch::Sender<TransferStatus>,
+    status: &'a watch::Sender<TransferStatus>,
     /// The number of nodes that wait for the pods to stop.
     holding: watch::Sender<usize>,
 }
@@ -46,13 +47,13 @@ struct TransferStreams {
     to_target: NodeSender,
 }
 
-/// Executes an order that has no data.
+/// Executes a volume command that has no data.
 pub(super) async fn execute(
     environment: &dyn OperationEnv,
     node: &str,
-    order: VolumeCommand,
+    command: VolumeCommand,
 ) -> Result<VolumeCommandOutcome, Failure> {
-    let (_sender, receiver) = environment.open(node, order).await?;
+    let (_sender, receiver) = environment.open(node, command).await?;
     outcome(receiver).await
 }
 
@@ -68,19 +69,19 @@ impl<'a> VolumeTransfer<'a> {
     pub(super) fn new(
         environment: &'a dyn OperationEnv,
         record: &'a OperationRecord,
-        orders: &'a watch::Sender<TransferStatus>,
+        status: &'a watch::Sender<TransferStatus>,
     ) -> Self {
-        orders.send_modify(|orders| orders.progress = vec![CommandProgress::default(); record.claims.len()]);
+        status.send_modify(|status| status.progress = vec![CommandProgress::default(); record.claims.len()]);
 
         Self {
             environment,
             record,
-            orders,
+            status,
             holding: watch::Sender::new(0),
         }
     }
 
-    /// Ends in the stage `Complete` or `Failed`. Dropping the future cancels all orders.
+    /// Ends in the stage `Complete` or `Failed`. Dropping the future cancels all volume commands.
     pub(super) async fn run(&self) {
         let result = match &self.record.request {
             OperationRequest::Backup(request) => self.back_up(request).await,
@@ -214,7 +215,7 @@ impl<'a> VolumeTransfer<'a> {
             copy: copy.copy.clone(),
         };
 
-        let (from, order) = match &claim.origin {
+        let (from, command) = match &claim.origin {
             DataOrigin::Clone { original } => (
                 original,
                 VolumeCommand::Send {
@@ -249,7 +250,7 @@ impl<'a> VolumeTransfer<'a> {
             .open(node, VolumeCommand::Receive(target))
             .await?;
 
-        let (to_source, mut of_source) = self.environment.open(&from.node, order).await?;
+        let (to_source, mut of_source) = self.environment.open(&from.node, command).await?;
 
         let ends = TransferStreams {
             index,
@@ -324,22 +325,22 @@ impl<'a> VolumeTransfer<'a> {
 
     async fn reach(&self, is_reached: fn(&TransferStage) -> bool) {
         drop(
-            self.orders
+            self.status
                 .subscribe()
-                .wait_for(|orders| is_reached(&orders.stage))
+                .wait_for(|status| is_reached(&status.stage))
                 .await,
         );
     }
 
     fn enter(&self, stage: TransferStage) {
-        self.orders.send_modify(|orders| orders.stage = stage);
+        self.status.send_modify(|status| status.stage = stage);
     }
 
     /// The executor looks at the progress by itself, so nothing is woken.
     fn report(&self, index: usize, progress: CommandProgress) {
-        self.orders.send_if_modified(|orders| {
+        self.status.send_if_modified(|status| {
             // A node that waits repeats an empty progress.
-            orders
+            status
                 .progress
                 .get_mut(index)
                 .filter(|_| progress != CommandProgress::default())

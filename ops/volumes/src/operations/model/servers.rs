@@ -1,4 +1,4 @@
-//! The environment of one server in the model, and the nodes that answer its orders in real frames.
+//! The environment of one server in the model, and the nodes that answer its volume commands in real frames.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -213,7 +213,11 @@ impl OperationEnv for ModelServer {
         })
     }
 
-    fn open<'a>(&'a self, node: &'a str, order: VolumeCommand) -> EnvFuture<'a, (NodeSender, NodeReceiver)> {
+    fn open<'a>(
+        &'a self,
+        node: &'a str,
+        command: VolumeCommand,
+    ) -> EnvFuture<'a, (NodeSender, NodeReceiver)> {
         let (own, stream) = tokio::io::duplex(1 << 16);
 
         tokio::spawn(
@@ -225,7 +229,7 @@ impl OperationEnv for ModelServer {
             .serve(),
         );
 
-        Box::pin(async move { Ok(nodes::begin(own, node, order)) })
+        Box::pin(async move { Ok(nodes::begin(own, node, command)) })
     }
 
     fn destination(&self) -> Option<PathBuf> {
@@ -252,14 +256,14 @@ impl OperationEnv for ModelServer {
         Box::pin(async move {
             self.shared
                 .world()
-                .copies
+                .datasets
                 .insert((node.to_owned(), target.place.clone()), 0);
 
             self.shared.pause(4000).await;
 
             self.shared
                 .world()
-                .copies
+                .datasets
                 .entry((node.to_owned(), target.place))
                 .and_modify(|data| *data = BACKED_UP);
 
@@ -280,14 +284,14 @@ impl OperationEnv for ModelServer {
 
 impl ModelNodeStream {
     async fn serve(mut self) -> io::Result<()> {
-        let VolumeFrame::Control(ControlMessage::Order(order)) = self.next().await? else {
+        let VolumeFrame::Control(ControlMessage::Order(command)) = self.next().await? else {
             panic!("no order")
         };
 
         self.shared.pause(300).await;
         let bug = self.shared.world().bug;
 
-        match order {
+        match command {
             VolumeCommand::Send { place, .. } => self.send((self.name.clone(), place)).await?,
             VolumeCommand::Receive(target) => self.receive((self.name.clone(), target.place)).await?,
             VolumeCommand::AwaitIdle(_) if bug == Some(OperationBug::IdleAtOnce) => {}
@@ -299,7 +303,7 @@ impl ModelNodeStream {
                     .world()
                     .running
                     .values()
-                    .any(|copies| copies.contains(&held))
+                    .any(|datasets| datasets.contains(&held))
                 {
                     self.shared.pause(200).await;
 
@@ -311,7 +315,7 @@ impl ModelNodeStream {
             VolumeCommand::Retire(_) if bug == Some(OperationBug::NoRetirement) => {}
             VolumeCommand::Retire(place) | VolumeCommand::Discard(place) => {
                 let mut world = self.shared.world();
-                world.copies.remove(&(self.name.clone(), place));
+                world.datasets.remove(&(self.name.clone(), place));
                 world.check();
             }
             other => panic!("{other:?}"),
@@ -336,7 +340,7 @@ impl ModelNodeStream {
         let data = self
             .shared
             .world()
-            .copies
+            .datasets
             .get(held)
             .copied()
             .ok_or(io::ErrorKind::NotFound)?;
@@ -348,7 +352,7 @@ impl ModelNodeStream {
     }
 
     async fn receive(&mut self, held: NodeDataset) -> io::Result<()> {
-        self.shared.world().copies.insert(held.clone(), 0);
+        self.shared.world().datasets.insert(held.clone(), 0);
         let mut passes = 0;
 
         while passes < 2 {
@@ -358,7 +362,7 @@ impl ModelNodeStream {
 
                 self.shared
                     .world()
-                    .copies
+                    .datasets
                     .entry(held.clone())
                     .and_modify(|own| *own = data);
 

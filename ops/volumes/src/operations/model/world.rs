@@ -1,6 +1,6 @@
 //! The state of the model, what its controller, scheduler and nodes do in a tick, and the checks.
 //!
-//! The pod `set` has the claims `a` and `b` and a controller, and the pod `bare` has `a`. The data of a `Dataset` is the
+//! The pod `set` has the claims `a` and `b` and a controller, and the pod `bare` has `a`. The data of a dataset is the
 //! number of writes in it.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,10 +32,10 @@ const USERS: [(&str, &str); 2] = [("set", "ab"), ("bare", "a")];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum OperationViolation {
-    /// A volume names a `Dataset` that lacks a write, or that of a restore before it was filled.
+    /// A volume names a dataset that lacks a write, or that of a restore before it was filled.
     LostWrite,
     TwoWriters,
-    NamedCopyIsGone,
+    NamedDatasetIsGone,
     /// The volumes are neither all old nor all new, or not as the record says.
     Mixed,
     Locked,
@@ -54,7 +54,7 @@ pub(super) enum OperationBug {
     NoRetirement,
 }
 
-/// A node and a `Dataset`.
+/// A node, and a dataset on it.
 pub(super) type NodeDataset = (String, Dataset);
 
 pub(super) struct SharedModel {
@@ -77,10 +77,10 @@ pub(super) struct OperationModel {
     pub(super) delayed: usize,
     /// The number of commits after which the user cancels.
     cancel_after: Option<u64>,
-    pub(super) copies: BTreeMap<NodeDataset, u64>,
-    /// What the pods of each volume have written, and the `Dataset` that it named at the last check.
+    pub(super) datasets: BTreeMap<NodeDataset, u64>,
+    /// What the pods of each volume have written, and the dataset that it named at the last check.
     written: BTreeMap<String, (u64, NodeDataset)>,
-    /// The `Dataset` values of the running pods, by uid.
+    /// The datasets of the running pods, by uid.
     pub(super) running: BTreeMap<String, Vec<NodeDataset>>,
     /// The node that the scheduler has chosen for a pod, by uid.
     chosen: BTreeMap<String, String>,
@@ -154,7 +154,7 @@ impl OperationModel {
             servers: Default::default(),
             delayed: 0,
             cancel_after: None,
-            copies: first.iter().map(|held| (held.clone(), 0)).collect(),
+            datasets: first.iter().map(|held| (held.clone(), 0)).collect(),
             written: first
                 .iter()
                 .map(|held| (held.1.volume.to_string(), (0, held.clone())))
@@ -328,7 +328,7 @@ impl OperationModel {
         }
 
         for held in self.running.get(&uid).into_iter().flatten() {
-            self.copies.entry(held.clone()).and_modify(|data| *data += 1);
+            self.datasets.entry(held.clone()).and_modify(|data| *data += 1);
 
             self.written
                 .entry(held.1.volume.to_string())
@@ -350,7 +350,7 @@ impl OperationModel {
         }
     }
 
-    /// The `Dataset` that a volume names, and whether it is locked.
+    /// The dataset that a volume names, and whether it is locked.
     fn volume(&self, name: &str) -> (NodeDataset, bool) {
         let volume = &self.objects.0[&Key::new(VOLUMES, "", name)];
 
@@ -381,8 +381,8 @@ impl OperationModel {
             self.violations
                 .extend((used.len() > 1).then_some(OperationViolation::TwoWriters));
 
-            self.violations.extend(match self.copies.get(held) {
-                None => Some(OperationViolation::NamedCopyIsGone),
+            self.violations.extend(match self.datasets.get(held) {
+                None => Some(OperationViolation::NamedDatasetIsGone),
                 Some(data) => (data != count).then_some(OperationViolation::LostWrite),
             });
         }
@@ -407,9 +407,9 @@ impl OperationModel {
             })
         };
 
-        // The data of a lost node is kept. A `Dataset` that a stale server has begun may stay, which only wastes room.
+        // The data of a lost node is kept. A dataset that a stale server has begun may stay, which only wastes room.
         let old = self
-            .copies
+            .datasets
             .keys()
             .filter(|(_, place)| place.copy.as_deref() == Some("first"))
             .count();

@@ -1,7 +1,7 @@
 //! Decides whether a pending operation begins an attempt, waits or is refused. It changes nothing but the record.
 //!
-//! No pod is stopped and no node has an order yet, so a refusal here costs no downtime and needs no cleanup. The choices go into
-//! the record, because another server may execute the attempt.
+//! No pod is stopped and no node has a volume command yet, so a refusal here costs no downtime and needs no cleanup. The
+//! choices go into the record, because another server may execute the attempt.
 
 mod placement;
 mod sources;
@@ -28,7 +28,7 @@ use crate::operations::record::{
 };
 
 /// Attempts that copy at a time in a cluster. Backups and clones have as many of their own, so that they delay no recovery. A node runs a
-/// `Worker` for each volume of an attempt.
+/// worker for each volume of an attempt.
 const RUNNING_MAX: usize = 2;
 /// Moves that wait for their pods at a time. Unlike the other kinds, they keep their processes for the last pass.
 const STOPPING_MOVES_MAX: usize = 16;
@@ -43,7 +43,7 @@ pub(crate) struct AdmissionInputs<'a> {
     pub(crate) servers: &'a [MemberServer],
     pub(crate) is_enabled: bool,
     pub(crate) operations: &'a [StoredOperation],
-    /// The id for each new `VolumeCopy`.
+    /// The id for each new dataset.
     pub(crate) copy: &'a str,
     /// For how long the record has not changed.
     pub(crate) unchanged: Duration,
@@ -154,7 +154,7 @@ pub(crate) fn original(objects: &dyn ObjectLookup, claim: &Value) -> Result<Valu
     Ok(volume)
 }
 
-/// The refusal below the feature level that introduces `VolumeCopy`.
+/// The refusal below the feature level that introduces datasets.
 pub(crate) fn disabled() -> Failure {
     Failure::new(FailureCode::Skew, "the cluster cannot copy volumes yet")
         .why("that needs feature level 4")
@@ -418,7 +418,7 @@ impl OperationAdmission<'_> {
         Ok(())
     }
 
-    /// One operation at a time has a volume, also as the source of a clone or of a kept `VolumeCopy`.
+    /// One operation at a time has a volume, also as the source of a clone or of a kept dataset.
     fn wait_for_others(&self) -> Result<(), NotAdmitted> {
         let used = |record: &OperationRecord| -> Vec<VolumeName> {
             let own = record.claims.iter().map(|claim| claim.volume.clone());
@@ -471,7 +471,7 @@ impl OperationAdmission<'_> {
                 .why("a recovery would lose what was written since the last backup")
                 .fix(format!("use `kontiki volume move --from-node {name}`; if its data is gone, `kontiki restore --volumes`"))
                 .into()),
-            (Some(node), ..) if node.takes_orders() => Ok(false),
+            (Some(node), ..) if node.takes_volume_commands() => Ok(false),
             (Some(_), _, Some(_)) => Err(NotAdmitted::Wait(format!("waiting for the agent of the node {name}"))),
             (Some(_), ..) => Err(Failure::new(FailureCode::Skew, format!("the agent of the node {name} is too old"))
                 .fix("upgrade it, and repeat the command")

@@ -33,7 +33,7 @@ const BEAT_EVERY: Duration = Duration::from_secs(5);
 /// How long a node may take to release a volume after the grace period of its pods.
 const RELEASE_WAIT: Duration = Duration::from_mins(2);
 
-/// How far the orders of an attempt are.
+/// How far the volume commands of an attempt are.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct TransferStatus {
     pub(crate) stage: TransferStage,
@@ -45,7 +45,7 @@ pub(crate) struct TransferStatus {
 pub(crate) enum TransferStage {
     #[default]
     Filling,
-    /// All that can be copied while the pods run is copied. The orders wait for [`AttemptAction::Proceed`].
+    /// All that can be copied while the pods run is copied. The volume commands wait for [`AttemptAction::Proceed`].
     Filled,
     /// The nodes wait until no pod has the old data.
     Draining,
@@ -58,7 +58,7 @@ pub(crate) enum TransferStage {
 /// What the server of an attempt knows, besides the objects.
 pub(crate) struct AttemptInputs<'a> {
     pub(crate) now: Timestamp,
-    pub(crate) orders: &'a TransferStatus,
+    pub(crate) transfer_status: &'a TransferStatus,
     pub(crate) since_write: Duration,
     /// The pods at the time of the lock, and the time since then.
     pub(crate) locked: Option<(&'a VolumeUsers, Duration)>,
@@ -79,7 +79,7 @@ pub(crate) enum AttemptAction {
     /// A transaction that ends the attempt and leaves each volume its data.
     End(Vec<ConditionalWrite>),
     DeletePods(Vec<PodDeletion>),
-    /// The volumes are locked, so the orders go on.
+    /// The volumes are locked, so the volume commands go on.
     Proceed,
     Wait,
 }
@@ -137,10 +137,10 @@ fn advance(
     inputs: &AttemptInputs<'_>,
 ) -> Result<AttemptAction, AbortReason> {
     let record = &operation.record;
-    check_orders(operation, inputs)?;
+    check_transfer(operation, inputs)?;
 
     if record.kind() == OperationKind::Backup {
-        return Ok(match &inputs.orders.stage {
+        return Ok(match &inputs.transfer_status.stage {
             TransferStage::Complete(outcome) => AttemptAction::End(vec![
                 operation.write(backed_up(record, outcome, inputs.now), inputs.now),
             ]),
@@ -155,7 +155,7 @@ fn advance(
         .collect::<Result<Vec<_>, _>>()?;
 
     let Some((users, since_lock)) = inputs.locked else {
-        return match inputs.orders.stage {
+        return match inputs.transfer_status.stage {
             TransferStage::Filled => lock(objects, operation, current, inputs).map(AttemptAction::Commit),
             _ => Ok(beat(operation, inputs)),
         };
@@ -175,7 +175,7 @@ fn advance(
 
     match (
         pods::stop(&bound, record).map_err(AbortReason::Fail)?,
-        &inputs.orders.stage,
+        &inputs.transfer_status.stage,
     ) {
         (_, TransferStage::Filled) => Ok(AttemptAction::Proceed),
         (_, TransferStage::Draining) if since_lock > users.grace.saturating_add(RELEASE_WAIT) => {
@@ -197,7 +197,7 @@ fn advance(
     }
 }
 
-fn check_orders(operation: &StoredOperation, inputs: &AttemptInputs<'_>) -> Result<(), AbortReason> {
+fn check_transfer(operation: &StoredOperation, inputs: &AttemptInputs<'_>) -> Result<(), AbortReason> {
     if operation.is_cancelled() {
         return Err(AbortReason::Cancel);
     }
@@ -214,10 +214,10 @@ fn check_orders(operation: &StoredOperation, inputs: &AttemptInputs<'_>) -> Resu
     } = &operation.record;
 
     let kind = &operation.record.kind();
-    let has_failed = matches!(inputs.orders.stage, TransferStage::Failed(_));
+    let has_failed = matches!(inputs.transfer_status.stage, TransferStage::Failed(_));
     let mut advice = None;
 
-    for (claim, CommandProgress { total, .. }) in claims.iter().zip(&inputs.orders.progress) {
+    for (claim, CommandProgress { total, .. }) in claims.iter().zip(&inputs.transfer_status.progress) {
         let fix = || {
             format!(
                 "enlarge the claim {namespace}/{}, and repeat the command",
@@ -249,7 +249,7 @@ fn check_orders(operation: &StoredOperation, inputs: &AttemptInputs<'_>) -> Resu
         }
     }
 
-    match (&inputs.orders.stage, advice) {
+    match (&inputs.transfer_status.stage, advice) {
         (TransferStage::Failed(failure), _) if operation.record.request.cluster().is_some() => {
             Err(AbortReason::Retry(failure.clone()))
         }
@@ -335,7 +335,7 @@ fn beat(operation: &StoredOperation, inputs: &AttemptInputs<'_>) -> AttemptActio
 fn with_progress(record: &OperationRecord, inputs: &AttemptInputs<'_>) -> OperationRecord {
     let sum = |part: fn(&CommandProgress) -> u64| {
         inputs
-            .orders
+            .transfer_status
             .progress
             .iter()
             .map(part)
@@ -471,7 +471,7 @@ fn switch(
     {
         let Some(to) = &claim.to else { continue };
         let mut volume = volume.unwrap_or_else(|| new_volume(objects, claim, &object));
-        name_new_copy(&mut volume, (claim, to), operation, inputs.now);
+        name_new_dataset(&mut volume, (claim, to), operation, inputs.now);
         writes.push(ConditionalWrite::put(VOLUMES, volume));
 
         if annotation(&object, SELECTED_NODE) == Some(&to.node) {
@@ -504,7 +504,7 @@ fn switch(
 }
 
 /// The old data is recorded and retired, not removed: it has the writes since the last backup, and the undo needs them.
-fn name_new_copy(
+fn name_new_dataset(
     volume: &mut Value,
     (claim, to): (&ClaimEntry, &DatasetPlacement),
     operation: &StoredOperation,
@@ -639,10 +639,10 @@ pub(crate) fn roll_back(
     writes
 }
 
-fn leftover(claim: &ClaimEntry, location: &DatasetPlacement, order: DatasetDisposal) -> LeftoverDataset {
+fn leftover(claim: &ClaimEntry, location: &DatasetPlacement, disposal: DatasetDisposal) -> LeftoverDataset {
     LeftoverDataset {
         node: location.node.clone(),
         place: claim.place(location),
-        order,
+        disposal,
     }
 }

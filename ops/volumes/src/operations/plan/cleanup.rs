@@ -1,4 +1,4 @@
-//! Decides what follows an attempt: pods come back, nodes get their last orders, and records and locks go.
+//! Decides what follows an attempt: pods come back, nodes get their last volume commands, and records and locks go.
 //!
 //! This work is listed in the record instead of being done by the server of the attempt. That server may crash right after the
 //! switch, and a node that must retire or discard data may be away for a long time.
@@ -41,7 +41,7 @@ pub(crate) enum AttemptCleanupAction {
     CreatePod(Value),
 }
 
-/// The next step for a record without a running attempt, other than an order.
+/// The next step for a record without a running attempt, other than a volume command.
 pub(crate) fn next(
     objects: &dyn ObjectLookup,
     operation: &StoredOperation,
@@ -103,7 +103,7 @@ pub(crate) fn next(
         .find_map(|saved| replace(objects, record, saved))
 }
 
-/// The leftovers whose nodes can take an order now.
+/// The leftovers whose nodes can take a volume command now.
 pub(crate) fn due(objects: &dyn ObjectLookup, record: &OperationRecord) -> Vec<LeftoverDataset> {
     let is_due = |one: &&LeftoverDataset| {
         NodeLookup::of(objects, record).is_ready(&one.node) && !is_named(objects, record, one)
@@ -188,7 +188,7 @@ fn is_obsolete(
         || (is_old && NodeLookup::of(objects, record).named(&leftover.node).is_none())
 }
 
-/// A volume that was restored from a backup of the objects may name a `Dataset` again.
+/// A volume that was restored from a backup of the objects may name a dataset again.
 fn is_named(objects: &dyn ObjectLookup, record: &OperationRecord, leftover: &LeftoverDataset) -> bool {
     let Some(volume) = objects.get(VOLUMES, "", &leftover.place.volume) else {
         return false;

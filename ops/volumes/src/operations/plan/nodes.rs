@@ -51,6 +51,13 @@ pub(super) struct PlacementRequirements<'a> {
 /// The sum of the sizes on each host.
 pub(super) struct AllocatedBytes(BTreeMap<String, u64>);
 
+/// No node can take the volumes of an operation.
+#[derive(Debug, thiserror::Error)]
+pub(super) struct NoFittingNode {
+    /// The name and the obstacle of each node that was considered.
+    reasons: Vec<String>,
+}
+
 impl<'a> NodeLookup<'a> {
     pub(crate) fn of(objects: &'a dyn ObjectLookup, record: &OperationRecord) -> Self {
         Self {
@@ -99,7 +106,7 @@ impl<'a> NodeLookup<'a> {
             .map(|object| self.node(object))
     }
 
-    /// The `Dataset` that a built-in volume names.
+    /// The dataset that a built-in volume names.
     pub(super) fn location(self, volume: &Value) -> Option<DatasetPlacement> {
         let copy = Dataset::of(volume)?.copy;
         let host = directories::hostname(volume);
@@ -115,7 +122,7 @@ impl<'a> NodeLookup<'a> {
         })
     }
 
-    /// Refuses to return to a kept `Dataset` that its node has removed or changed since the admission.
+    /// Refuses to return to a kept dataset that its node has removed or changed since the admission.
     pub(super) fn check_kept(self, claim: &ClaimEntry) -> Result<(), Failure> {
         let DataOrigin::Kept { kept, changed, .. } = &claim.origin else {
             return Ok(());
@@ -142,13 +149,13 @@ impl<'a> NodeLookup<'a> {
         .fix("repeat the command to restore a backup"))
     }
 
-    /// The node that fits and has the most room. The error says why the nodes do not fit.
+    /// The node that fits and has the most room.
     pub(super) fn choose(
         self,
         needs: &PlacementRequirements<'_>,
         taken: &AllocatedBytes,
         rejected: &BTreeMap<String, String>,
-    ) -> Result<CandidateNode, String> {
+    ) -> Result<CandidateNode, NoFittingNode> {
         let mut fitting = Vec::new();
         let mut reasons = Vec::new();
 
@@ -176,19 +183,8 @@ impl<'a> NodeLookup<'a> {
             )
         };
 
-        fitting
-            .into_iter()
-            .rev()
-            .max_by_key(rank)
-            .ok_or_else(|| match reasons.len() {
-                0 => "the cluster has no other node".to_owned(),
-                1..=REASONS_MAX => reasons.join("; "),
-                count => format!(
-                    "{}; and {} more",
-                    reasons[..REASONS_MAX].join("; "),
-                    count - REASONS_MAX
-                ),
-            })
+        let best = fitting.into_iter().rev().max_by_key(rank);
+        best.ok_or(NoFittingNode { reasons })
     }
 
     fn node(self, object: Value) -> CandidateNode {
@@ -198,6 +194,19 @@ impl<'a> NodeLookup<'a> {
             && self.has_reported(objects::name(&object));
 
         CandidateNode { object, is_ready }
+    }
+}
+
+impl std::fmt::Display for NoFittingNode {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self.reasons.len() {
+            0 => formatter.write_str("the cluster has no other node"),
+            1..=REASONS_MAX => formatter.write_str(&self.reasons.join("; ")),
+            count => {
+                let shown = self.reasons[..REASONS_MAX].join("; ");
+                write!(formatter, "{shown}; and {} more", count - REASONS_MAX)
+            }
+        }
     }
 }
 
@@ -219,7 +228,7 @@ impl CandidateNode {
                 && !is_out_of_service(&self.object))
     }
 
-    pub(super) fn takes_orders(&self) -> bool {
+    pub(super) fn takes_volume_commands(&self) -> bool {
         VolumeSpace::of(&self.object).is_some()
     }
 
@@ -241,7 +250,7 @@ impl CandidateNode {
             return Some("it is not Ready".to_owned());
         }
 
-        if !self.takes_orders() {
+        if !self.takes_volume_commands() {
             return Some("its agent is too old".to_owned());
         }
 

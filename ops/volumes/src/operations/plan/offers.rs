@@ -74,7 +74,7 @@ pub(crate) fn states(objects: &dyn ObjectLookup, record: &OperationRecord) -> Ve
     record.claims.iter().map(of_claim).collect()
 }
 
-/// Each `VolumeCopy` in use whose node must say when it was last changed, with the name of its claim and volume.
+/// Each dataset in use whose node must say when it was last changed, with the name of its claim and volume.
 pub(crate) fn in_use(
     objects: &dyn ObjectLookup,
     record: &OperationRecord,

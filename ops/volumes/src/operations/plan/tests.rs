@@ -126,7 +126,7 @@ fn admit(
     admission::next(objects, &operation("x", request.clone()), &inputs)
 }
 
-/// Checks a part of the result: the phase, `CLAIM>NODE` for each new copy, the skipped claims, and the message.
+/// Checks a part of the result: the phase, `CLAIM>NODE` for each new dataset, the skipped claims, and the message.
 #[track_caller]
 fn check(request: &Value, changes: Value, expected: &str) {
     let record = admit(&cluster(&changes), request, &[]).expect("a decision");
@@ -268,14 +268,14 @@ fn a_move_to_the_own_node_converts_only_old_directories_that_fit() {
     let operation = StoredOperation::of(record.config_map("x")).unwrap();
 
     let is_refused = |total| {
-        let orders = &TransferStatus {
+        let transfer_status = &TransferStatus {
             progress: vec![CommandProgress { bytes: 0, total }],
             ..TransferStatus::default()
         };
 
         let inputs = attempt::AttemptInputs {
             now: NOW,
-            orders,
+            transfer_status,
             since_write: Duration::ZERO,
             locked: None,
             is_store_full: false,
@@ -503,7 +503,7 @@ fn a_repeated_restore_takes_no_later_backup() {
     );
 }
 
-/// A restore of the claim `a` to second 100, when its volume had the copy `old` on a host.
+/// A restore of the claim `a` to second 100, when its volume had the dataset `old` on a host.
 fn restore_of_old(host: &str) -> Value {
     let claims = json!([{"name": "a", "source": "pvc-a", "then": {"named": {"host": host, "copy": "old"}}}]);
     json!({"kind": "restore", "at": NOW, "offers": {}, "claims": claims})
@@ -578,15 +578,15 @@ fn a_kept_copy_needs_no_backup_and_is_never_discarded() {
     assert_eq!(record.claims[0].to.as_ref().unwrap().copy.as_deref(), Some("old"));
     assert!(record.claims[0].target().is_none());
 
-    // The copy expires during the attempt.
-    let orders = &TransferStatus {
+    // The dataset expires during the attempt.
+    let transfer_status = &TransferStatus {
         stage: attempt::TransferStage::Filled,
         ..TransferStatus::default()
     };
 
     let inputs = attempt::AttemptInputs {
         now: NOW,
-        orders,
+        transfer_status,
         since_write: Duration::ZERO,
         locked: None,
         is_store_full: false,

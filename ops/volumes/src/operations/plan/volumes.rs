@@ -139,7 +139,7 @@ fn is_bound(claim: &Value, volume: &Value) -> bool {
         && str_at(claim, "spec.volumeName") == objects::name(volume)
 }
 
-/// Whether a volume names this `Dataset`.
+/// Whether a volume names this dataset.
 pub(super) fn names(volume: &Value, location: &DatasetPlacement) -> bool {
     directories::hostname(volume) == location.host
         && Dataset::of(volume).is_some_and(|place| place.copy == location.copy)

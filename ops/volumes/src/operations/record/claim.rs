@@ -1,4 +1,4 @@
-//! One claim of an operation: the `Dataset` that it has, the one that it gets, and where the data for that comes from.
+//! One claim of an operation: the dataset that it has, the one that it gets, and where the data for that comes from.
 
 use api_objects::datasets::Dataset;
 use api_objects::ids::{ClaimUid, DatasetId, SnapshotId, VolumeName};
@@ -31,19 +31,19 @@ pub struct ClaimEntry {
     /// The size of its volume.
     #[serde(skip_serializing_if = "is_default")]
     pub bytes: u64,
-    /// The file system of the new `Dataset`.
+    /// The file system of the new dataset.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub file_system: Option<String>,
-    /// The `Dataset` that the volume names; `None` if the operation creates the volume.
+    /// The dataset that the volume names; `None` if the operation creates the volume.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub from: Option<DatasetPlacement>,
-    /// Whether the node of that `Dataset` counts as lost, and gets no order.
+    /// Whether the node of that dataset counts as lost, and gets no volume command.
     #[serde(skip_serializing_if = "is_default")]
     pub is_lost: bool,
-    /// The `Dataset` that the volume names afterwards.
+    /// The dataset that the volume names afterwards.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub to: Option<DatasetPlacement>,
-    /// Where the data for that `Dataset` comes from.
+    /// Where the data for that dataset comes from.
     #[serde(flatten)]
     pub origin: DataOrigin,
 }
@@ -59,18 +59,18 @@ pub enum DataOrigin {
         /// The instant that it shows.
         time: Timestamp,
     },
-    /// A `Dataset` that no volume names. On the node of its own volume, that volume names it again. Otherwise it is copied.
+    /// A dataset that no volume names. On the node of its own volume, that volume names it again. Otherwise it is copied.
     Kept {
         /// Where a node keeps the data.
         kept: DatasetPlacement,
-        /// The last change of the files, as in [`restore_plan::Held`].
+        /// The last change of the files, as in [`restore_plan::HeldDataset`].
         changed: Option<Timestamp>,
         /// The instant that it shows.
         time: Timestamp,
     },
     /// The source of a clone.
     Clone {
-        /// The `Dataset` of that volume.
+        /// The dataset of that volume.
         original: DatasetPlacement,
     },
     /// The claim has the data of the moment already.
@@ -82,7 +82,7 @@ pub enum DataOrigin {
     Own {},
 }
 
-/// A `Dataset` of a volume on a node.
+/// A dataset of a volume on a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DatasetPlacement {
     /// The name of the node.
@@ -125,12 +125,12 @@ impl ClaimEntry {
         }
     }
 
-    /// Whether the volume names a kept `Dataset` again, so that nothing is copied.
+    /// Whether the volume names a kept dataset again, so that nothing is copied.
     pub(in crate::operations) fn returns_to_kept(&self) -> bool {
         matches!(&self.origin, DataOrigin::Kept { kept, .. } if self.source == self.volume && self.to.as_ref() == Some(kept))
     }
 
-    /// The `Dataset` that the attempt fills, with its node. Only this one may be discarded.
+    /// The dataset that the attempt fills, with its node. Only this one may be discarded.
     pub(in crate::operations) fn target(&self) -> Option<(&str, TargetDataset)> {
         let to = self.to.as_ref().filter(|_| !self.returns_to_kept())?;
 
@@ -144,7 +144,7 @@ impl ClaimEntry {
         ))
     }
 
-    /// The old `Dataset`, if its node takes orders.
+    /// The old dataset, if its node takes volume commands.
     pub(in crate::operations) fn reachable(&self) -> Option<&DatasetPlacement> {
         self.from.as_ref().filter(|_| !self.is_lost)
     }

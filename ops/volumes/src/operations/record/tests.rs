@@ -61,3 +61,14 @@ fn a_record_of_an_earlier_version_is_read_and_written_unchanged() {
         assert_eq!(canonical(&read.text()), canonical(&record.to_string()));
     }
 }
+
+#[test]
+#[should_panic(expected = "the phase Pending cannot follow Starting")]
+fn an_operation_that_begins_again_after_its_switch_fails_the_check() {
+    let in_phase = |phase: &str| -> OperationRecord {
+        let record = json!({"kind": "move", "to": "n", "namespace": "shop", "claims": [], "phase": phase});
+        serde_json::from_str(&record.to_string()).unwrap()
+    };
+
+    in_phase("pending").check(&in_phase("starting"));
+}

@@ -231,7 +231,7 @@ impl OperationAdmission<'_> {
 
             let node = node.map_err(|why| {
                 conflict(format!("no node can take {names}"))
-                    .why(why)
+                    .why(why.to_string())
                     .fix("add a node, remove one of these obstacles, or overrule the scheduler with --to")
             });
 
