@@ -106,7 +106,7 @@ impl VolumeBinder {
         size: &str,
     ) -> Result<Action, kube::Error> {
         if Dataset::of(&volume).is_some_and(|place| place.copy.is_some()) {
-            return self.enlarge_copy(claim, &tree, &volume).await;
+            return self.enlarge_dataset(claim, &tree, &volume).await;
         }
 
         set(&mut volume, "spec.capacity.storage", size);
@@ -116,7 +116,7 @@ impl VolumeBinder {
         Ok(Action::AwaitChange)
     }
 
-    async fn enlarge_copy(
+    async fn enlarge_dataset(
         &self,
         claim: &ClaimOrVolume,
         tree: &Value,

@@ -1,4 +1,4 @@
-//! Decides the next step to enlarge a copy. Pure functions over JSON trees.
+//! Decides the next step to enlarge a dataset. Pure functions over JSON trees.
 //!
 //! The controller takes the room by raising the capacity of the volume, and then marks the claim. The node enlarges the file
 //! system and completes the claim.
@@ -28,7 +28,7 @@ pub(super) enum ExpansionAction {
     Refuse { claim: Option<Value>, message: String },
 }
 
-/// Whether the controller has a step to take. Otherwise the node has one, or an operation is replacing the copy.
+/// Whether the controller has a step to take. Otherwise the node has one, or an operation is replacing the dataset.
 pub(super) fn is_due(claim: &Value, volume: &Value) -> bool {
     let [requested, allocated] = [REQUESTED, ALLOCATED].map(|path| bytes(claim, path));
 
@@ -135,19 +135,28 @@ fn bytes(claim: &Value, path: &str) -> u64 {
 mod tests {
     use super::*;
 
-    /// The words are the request, the allocated size and the phase of the claim, and the capacity of the volume. The node has
-    /// room for 10, of which other volumes take 4.
-    fn outcome(text: &str) -> String {
-        let words: Vec<&str> = text.split(' ').collect();
+    #[derive(Debug)]
+    struct Case {
+        requested: &'static str,
+        /// The allocated size and the phase are in the status of the claim. `NONE` is no size and no known phase.
+        allocated: &'static str,
+        phase: &'static str,
+        /// The capacity of the volume.
+        capacity: &'static str,
+        expected: &'static str,
+    }
+
+    const NONE: &str = "-";
+
+    /// The node has room for 10, of which other volumes take 4.
+    fn outcome(case: &Case) -> String {
         let mut claim = json!({});
+        set(&mut claim, REQUESTED, case.requested);
+        set(&mut claim, ALLOCATED, case.allocated);
+        set(&mut claim, PHASE, case.phase);
+
         let mut volume = json!({});
-
-        [REQUESTED, ALLOCATED, PHASE]
-            .iter()
-            .zip(&words)
-            .for_each(|(path, word)| set(&mut claim, path, *word));
-
-        set(&mut volume, CAPACITY, words[3]);
+        set(&mut volume, CAPACITY, case.capacity);
 
         let node =
             json!({"metadata": {"annotations": {datasets::SPACE: r#"{"bytes": 10, "hasImages": true}"#}}});
@@ -163,8 +172,10 @@ mod tests {
                 volume: resized,
                 claim,
             } => {
-                assert!(!is_due(&claim, resized.as_ref().unwrap_or(&volume)), "{text}");
-                let capacity = resized.as_ref().map_or("-", |volume| str_at(volume, CAPACITY));
+                assert!(!is_due(&claim, resized.as_ref().unwrap_or(&volume)), "{case:?}");
+                let capacity = resized
+                    .as_ref()
+                    .map_or("unchanged", |volume| str_at(volume, CAPACITY));
                 format!("volume {capacity}, claim {}", str_at(&claim, ALLOCATED))
             }
             ExpansionAction::Refuse { claim, message } => {
@@ -183,19 +194,80 @@ mod tests {
 
     #[test]
     fn a_copy_grows_if_its_node_has_room() {
-        for (text, expected) in [
-            ("6 - - 1", "volume 6, claim 6"),
-            ("7 - - 1", "has room for 6; request less"),
-            ("7 - - 7", "volume -, claim 7"),
-            ("3 2 - 5", "volume -, claim 5"),
-            ("3 3 NodeResizePending 3", "wait"),
-            ("2 3 NodeResizePending 3", "wait"),
-            ("4 3 NodeResizePending 3", "volume 4, claim 4"),
-            ("4 3 NodeResizeInProgress 3", "wait"),
-            ("5 5 NodeResizeInfeasible 5", "wait"),
-            ("3 5 NodeResizeInfeasible 5", "volume 3, claim 3"),
+        for case in [
+            Case {
+                requested: "6",
+                allocated: NONE,
+                phase: NONE,
+                capacity: "1",
+                expected: "volume 6, claim 6",
+            },
+            Case {
+                requested: "7",
+                allocated: NONE,
+                phase: NONE,
+                capacity: "1",
+                expected: "has room for 6; request less",
+            },
+            Case {
+                requested: "7",
+                allocated: NONE,
+                phase: NONE,
+                capacity: "7",
+                expected: "volume unchanged, claim 7",
+            },
+            Case {
+                requested: "3",
+                allocated: "2",
+                phase: NONE,
+                capacity: "5",
+                expected: "volume unchanged, claim 5",
+            },
+            Case {
+                requested: "3",
+                allocated: "3",
+                phase: "NodeResizePending",
+                capacity: "3",
+                expected: "wait",
+            },
+            Case {
+                requested: "2",
+                allocated: "3",
+                phase: "NodeResizePending",
+                capacity: "3",
+                expected: "wait",
+            },
+            Case {
+                requested: "4",
+                allocated: "3",
+                phase: "NodeResizePending",
+                capacity: "3",
+                expected: "volume 4, claim 4",
+            },
+            Case {
+                requested: "4",
+                allocated: "3",
+                phase: "NodeResizeInProgress",
+                capacity: "3",
+                expected: "wait",
+            },
+            Case {
+                requested: "5",
+                allocated: "5",
+                phase: "NodeResizeInfeasible",
+                capacity: "5",
+                expected: "wait",
+            },
+            Case {
+                requested: "3",
+                allocated: "5",
+                phase: "NodeResizeInfeasible",
+                capacity: "5",
+                expected: "volume 3, claim 3",
+            },
         ] {
-            assert!(outcome(text).contains(expected), "{text}: {}", outcome(text));
+            let outcome = outcome(&case);
+            assert!(outcome.contains(case.expected), "{case:?}: {outcome}");
         }
 
         assert!(!is_due(

@@ -3,6 +3,9 @@
 //!
 //! It creates and deletes the volumes of the built-in provisioner. Other storage is the task of its drivers.
 //!
+//! `plan`, `provision`, `expansion` and `reclaim` decide the next step in pure functions. This file and `built_in` read the
+//! objects for them, and execute that step. Start with `sync_claim` and `sync_volume`.
+//!
 //! Upstream: `pkg/controller/volume/persistentvolume`.
 
 mod built_in;
@@ -34,6 +37,11 @@ use crate::{ControllerContext, resources};
 
 type ClaimOrVolume = WithTree<StorageBinding>;
 
+/// The namespace of volumes and nodes, which have none.
+const CLUSTER_SCOPE: &str = "";
+/// The subresource of a write to the object itself.
+const NO_SUBRESOURCE: &str = "";
+
 /// The namespace and the name of the ConfigMap with the settings of the cluster.
 const SETTINGS: (&str, &str) = ("kube-system", "kontiki-settings");
 
@@ -58,41 +66,24 @@ struct VolumeBinder {
     queue: WorkQueue,
 }
 
-pub(crate) fn start(starter: &mut ControllerContext<'_>, storage: &StorageCaches, pods: &Cache<Pod>) {
+pub(crate) fn start(context: &mut ControllerContext<'_>, storage: &StorageCaches, pods: &Cache<Pod>) {
     let queue = WorkQueue::new();
     let classes = Cache::<ClaimOrVolume>::new();
     listen(storage, &classes, &queue);
-    let due = queue.clone();
-    let claims = storage.claims.clone();
+    listen_to_pods(pods, &storage.claims, &queue);
 
-    pods.on_change(move |change| {
-        let Some(pod) = change
-            .new
-            .filter(|pod| change.old.is_none() && pod.spec.node_name.is_empty())
-        else {
-            return;
-        };
+    context.follow(&classes, WatchSource::all(&resources::STORAGE_CLASSES));
 
-        let keys = pod
-            .claims()
-            .map(|name| ObjectKey::new(pod.metadata.namespace.as_str(), name));
-
-        for key in keys.filter(|key| claims.get(key).is_none_or(|claim| plan::is_waiting(&claim.tree))) {
-            due.add_after(key, SCHEDULING_MAX + Duration::from_secs(1));
-        }
-    });
-
-    starter.follow(&classes, WatchSource::all(&resources::STORAGE_CLASSES));
     let settings = Cache::<WithTree<MetadataOnly>>::new();
     let selector = format!("metadata.namespace={},metadata.name={}", SETTINGS.0, SETTINGS.1);
 
-    starter.follow(
+    context.follow(
         &settings,
         WatchSource::all(&resources::CONFIG_MAPS).fields(&selector),
     );
 
-    let client = starter.client("persistent-volume-binder");
-    let recorder = starter.recorder(&client, "persistentvolume-controller");
+    let client = context.client("persistent-volume-binder");
+    let recorder = context.recorder(&client, "persistentvolume-controller");
 
     let ready = vec![
         storage.claims.synced(),
@@ -101,8 +92,8 @@ pub(crate) fn start(starter: &mut ControllerContext<'_>, storage: &StorageCaches
         settings.synced(),
     ];
 
-    let expander = starter.recorder(&client, "volume_expand");
-    let nodes = starter.client("node-controller");
+    let expander = context.recorder(&client, "volume_expand");
+    let nodes = context.client("node-controller");
 
     let binder = VolumeBinder {
         nodes,
@@ -117,7 +108,31 @@ pub(crate) fn start(starter: &mut ControllerContext<'_>, storage: &StorageCaches
     };
 
     // One worker, because two claims may match the same volume.
-    starter.work(Arc::new(binder), queue, 1, ready);
+    context.work(Arc::new(binder), queue, 1, ready);
+}
+
+/// Queues the waiting claims of a new pod for the time at which they name that pod, if it still has no node then.
+fn listen_to_pods(pods: &Cache<Pod>, claims: &Cache<ClaimOrVolume>, queue: &WorkQueue) {
+    let queue = queue.clone();
+    let claims = claims.clone();
+
+    pods.on_change(move |change| {
+        let Some(pod) = change.new else {
+            return;
+        };
+
+        if change.old.is_some() || !pod.spec.node_name.is_empty() {
+            return;
+        }
+
+        for name in pod.claims() {
+            let key = ObjectKey::new(pod.metadata.namespace.as_str(), name);
+
+            if claims.get(&key).is_none_or(|claim| plan::is_waiting(&claim.tree)) {
+                queue.add_after(key, SCHEDULING_MAX + Duration::from_secs(1));
+            }
+        }
+    });
 }
 
 fn listen(storage: &StorageCaches, classes: &Cache<ClaimOrVolume>, queue: &WorkQueue) {
@@ -126,19 +141,19 @@ fn listen(storage: &StorageCaches, classes: &Cache<ClaimOrVolume>, queue: &WorkQ
 
     storage.claims.on_change(move |change| {
         let claim = change.latest();
-        let key = change.latest().metadata().key();
+        let key = claim.metadata().key();
         changed.add(key.clone());
+
         let volume = str_at(&claim.tree, "spec.volumeName");
 
         if !volume.is_empty() {
-            changed.add(ObjectKey::new("", volume));
+            changed.add(ObjectKey::new(CLUSTER_SCOPE, volume));
         }
 
         // A claim need not refer back.
-        volumes
-            .group(&StorageBinding::referring_to(&key))
-            .iter()
-            .for_each(|volume| changed.add(volume.metadata.key()));
+        for volume in volumes.group(&StorageBinding::referring_to(&key)) {
+            changed.add(volume.metadata.key());
+        }
     });
 
     let changed = queue.clone();
@@ -147,20 +162,19 @@ fn listen(storage: &StorageCaches, classes: &Cache<ClaimOrVolume>, queue: &WorkQ
     storage.volumes.on_change(move |change| {
         let volume = change.latest();
 
-        let [old, new] = [change.old, change.new].map(|volume| {
-            let (namespace, name) = plan::claim_key(&volume?.tree)?;
-            Some(ObjectKey::new(namespace, name))
-        });
+        let old_claim = change.old.and_then(|old| referenced_claim(&old.tree));
+        let new_claim = change.new.and_then(|new| referenced_claim(&new.tree));
 
         // A claim whose volume has lost the reference takes it back before another claim can have it.
-        old.clone()
-            .filter(|_| old != new)
-            .into_iter()
-            .for_each(|claim| changed.add(claim));
+        if old_claim != new_claim
+            && let Some(claim) = old_claim
+        {
+            changed.add(claim);
+        }
 
         changed.add(volume.metadata().key());
 
-        match new {
+        match new_claim {
             Some(claim) => changed.add(claim),
             None if str_at(&volume.tree, "status.phase") == "Available" => {
                 queue_waiting(&claims, &changed, Some(volume.metadata.name.as_str()));
@@ -176,14 +190,24 @@ fn listen(storage: &StorageCaches, classes: &Cache<ClaimOrVolume>, queue: &WorkQ
 
 /// Queues the claims that name a free volume, also lost ones, and then those that wait for any volume.
 fn queue_waiting(claims: &Cache<ClaimOrVolume>, queue: &WorkQueue, volume: Option<&str>) {
-    let naming = volume.map(|name| claims.group(&StorageBinding::referring_to(&ObjectKey::new("", name))));
+    let naming = match volume {
+        Some(name) => claims.group(&StorageBinding::referring_to(&ObjectKey::new(
+            CLUSTER_SCOPE,
+            name,
+        ))),
+        None => Vec::new(),
+    };
+
     let waiting = claims.group(StorageBinding::UNBOUND);
 
-    naming
-        .iter()
-        .flatten()
-        .chain(&waiting)
-        .for_each(|claim| queue.add(claim.metadata().key()));
+    for claim in naming.iter().chain(&waiting) {
+        queue.add(claim.metadata().key());
+    }
+}
+
+fn referenced_claim(volume: &Value) -> Option<ObjectKey> {
+    let (namespace, name) = plan::claim_key(volume)?;
+    Some(ObjectKey::new(namespace, name))
 }
 
 impl Reconcile for VolumeBinder {
@@ -193,9 +217,9 @@ impl Reconcile for VolumeBinder {
 
     async fn reconcile(&self, key: &ObjectKey) -> Result<Action, kube::Error> {
         let outcome = if key.namespace.is_empty() {
-            self.volume(key).await
+            self.sync_volume(key).await
         } else {
-            self.claim(key).await
+            self.sync_claim(key).await
         };
 
         match outcome {
@@ -207,7 +231,7 @@ impl Reconcile for VolumeBinder {
 }
 
 impl VolumeBinder {
-    async fn claim(&self, key: &ObjectKey) -> Result<Action, kube::Error> {
+    async fn sync_claim(&self, key: &ObjectKey) -> Result<Action, kube::Error> {
         let Some(claim) = self.storage.claims.get(key) else {
             return Ok(Action::AwaitChange);
         };
@@ -218,14 +242,18 @@ impl VolumeBinder {
 
         let volumes = match str_at(&claim.tree, "spec.volumeName") {
             "" => self.candidates(key),
-            // The claim would count as lost.
-            name if self.storage.volumes.is_unreadable(&ObjectKey::new("", name)) => {
+            // Skip a volume that cannot be decoded: treating it as absent would mark its claim Lost.
+            name if self
+                .storage
+                .volumes
+                .is_unreadable(&ObjectKey::new(CLUSTER_SCOPE, name)) =>
+            {
                 return Ok(Action::AwaitChange);
             }
             name => self
                 .storage
                 .volumes
-                .get(&ObjectKey::new("", name))
+                .get(&ObjectKey::new(CLUSTER_SCOPE, name))
                 .into_iter()
                 .collect(),
         };
@@ -241,14 +269,13 @@ impl VolumeBinder {
 
         let unscheduled = &self.unscheduled(key);
 
-        match plan::claim_step(
-            &claim.tree,
-            &ClaimView {
-                volumes: &trees,
-                classes: &classes,
-                unscheduled,
-            },
-        ) {
+        let view = ClaimView {
+            volumes: &trees,
+            classes: &classes,
+            unscheduled,
+        };
+
+        match plan::claim_step(&claim.tree, &view) {
             ClaimSyncAction::Bind(name) => {
                 if let Some(volume) = trees
                     .iter()
@@ -257,24 +284,24 @@ impl VolumeBinder {
                     return self.bind(&claim, volume).await;
                 }
             }
-            ClaimSyncAction::Write(tree, note) => {
-                self.write(&resources::CLAIMS, &tree, "").await?;
-                self.event(&resources::CLAIMS, &claim, note.as_ref());
+            ClaimSyncAction::Write(tree, event) => {
+                self.write(&resources::CLAIMS, &tree, NO_SUBRESOURCE).await?;
+                self.event(&resources::CLAIMS, &claim, event.as_ref());
             }
             ClaimSyncAction::Provision(node) => return self.provision(&claim, &node).await,
-            ClaimSyncAction::Wait(note) => {
+            ClaimSyncAction::Wait(event) => {
                 if let Some(status) = plan::claim_status(&claim.tree, "Pending", None) {
                     self.write(&resources::CLAIMS, &status, "status").await?;
                 }
 
-                self.event(&resources::CLAIMS, &claim, note.as_ref());
+                self.event(&resources::CLAIMS, &claim, event.as_ref());
             }
-            ClaimSyncAction::Lost(note) => {
+            ClaimSyncAction::Lost(event) => {
                 if let Some(status) = plan::claim_status(&claim.tree, "Lost", None)
                     && !self.has_volume(&claim).await?
                 {
                     self.write(&resources::CLAIMS, &status, "status").await?;
-                    self.event(&resources::CLAIMS, &claim, Some(&note));
+                    self.event(&resources::CLAIMS, &claim, Some(&event));
                 }
             }
         }
@@ -316,12 +343,11 @@ impl VolumeBinder {
     async fn has_volume(&self, claim: &ClaimOrVolume) -> Result<bool, kube::Error> {
         let name = str_at(&claim.tree, "spec.volumeName");
 
-        let volume = if name.is_empty() {
-            None
-        } else {
-            self.read(&resources::VOLUMES, "", name).await?
-        };
+        if name.is_empty() {
+            return Ok(false);
+        }
 
+        let volume = self.read(&resources::VOLUMES, CLUSTER_SCOPE, name).await?;
         Ok(volume.is_some_and(|volume| directories::claim_uid(&volume) == claim.metadata.uid))
     }
 
@@ -332,7 +358,7 @@ impl VolumeBinder {
         let mut volume = volume.clone();
 
         if let Some(bound) = plan::volume_side(&volume, &claim.tree) {
-            volume = self.write(&resources::VOLUMES, &bound, "").await?;
+            volume = self.write(&resources::VOLUMES, &bound, NO_SUBRESOURCE).await?;
         }
 
         if let Some(status) = plan::volume_status(&volume, "Bound", None) {
@@ -342,7 +368,7 @@ impl VolumeBinder {
         let mut tree = claim.tree.clone();
 
         if let Some(bound) = plan::claim_side(&tree, &volume) {
-            tree = self.write(&resources::CLAIMS, &bound, "").await?;
+            tree = self.write(&resources::CLAIMS, &bound, NO_SUBRESOURCE).await?;
         }
 
         if let Some(status) = plan::claim_status(&tree, "Bound", Some(&volume)) {
@@ -357,11 +383,11 @@ impl VolumeBinder {
             return self.enlarge(claim, (tree, volume), &size).await;
         }
 
-        let regarding = ObjectReference::new(&resources::CLAIMS, claim.metadata());
+        let reference = ObjectReference::new(&resources::CLAIMS, claim.metadata());
         let text = "waiting for an external controller to expand this PVC".to_owned();
 
         self.expander
-            .event(regarding, EventType::Normal, "ExternalExpanding", text);
+            .event(reference, EventType::Normal, "ExternalExpanding", text);
 
         Ok(Action::AwaitChange)
     }
@@ -370,7 +396,7 @@ impl VolumeBinder {
     async fn node(&self, selector: &str, kind: &str) -> Result<Option<Value>, kube::Error> {
         let found = self
             .client
-            .list::<Value>(&resources::NODES, "", &[(kind, selector)])
+            .list::<Value>(&resources::NODES, CLUSTER_SCOPE, &[(kind, selector)])
             .await?;
 
         Ok(found.items.into_iter().next())
@@ -378,28 +404,30 @@ impl VolumeBinder {
 
     /// Takes a step to delete a volume of the built-in provisioner, or to spare it. It relies on no cache.
     async fn reclaim(&self, name: &str) -> Result<Action, kube::Error> {
-        let volume: Value = self.client.get(&resources::VOLUMES, "", name).await?;
+        let volume: Value = self.client.get(&resources::VOLUMES, CLUSTER_SCOPE, name).await?;
         let hostname = format!("{}={}", directories::HOSTNAME, directories::hostname(&volume));
         let node = self.node(&hostname, "labelSelector").await?;
 
-        let claim = match plan::claim_key(&volume)
-            .filter(|(namespace, name)| !namespace.is_empty() && !name.is_empty())
-        {
-            Some((namespace, name)) => self.read(&resources::CLAIMS, &namespace, &name).await?,
-            None => None,
+        let claim = match plan::claim_key(&volume) {
+            Some((namespace, name)) if !namespace.is_empty() && !name.is_empty() => {
+                self.read(&resources::CLAIMS, &namespace, &name).await?
+            }
+            _ => None,
         };
 
         match reclaim::step(&volume, claim.as_ref(), node.as_ref(), jiff::Timestamp::now()) {
             ReclaimAction::Write { node: patch, volume } => {
-                if let Some((patch, node)) = patch.zip(node) {
-                    let place = ("", str_at(&node, "metadata.name"), "");
+                if let Some(patch) = patch
+                    && let Some(node) = node
+                {
+                    let place = (CLUSTER_SCOPE, str_at(&node, "metadata.name"), NO_SUBRESOURCE);
 
                     self.nodes
                         .patch(&resources::NODES, place, PatchKind::Merge, &patch)
                         .await?;
                 }
 
-                self.write(&resources::VOLUMES, &volume, "").await?;
+                self.write(&resources::VOLUMES, &volume, NO_SUBRESOURCE).await?;
             }
             ReclaimAction::Wait => return Ok(Action::RequeueAfter(RECLAIM_PAUSE)),
             ReclaimAction::Delete => self.delete(volume).await?,
@@ -412,7 +440,9 @@ impl VolumeBinder {
     /// Removes the finalizer first, so that the volume never is Terminating when an undelete or a restore finds it.
     async fn delete(&self, mut volume: Value) -> Result<(), kube::Error> {
         if let Some(unprotected) = protection::unprotected(&volume) {
-            volume = self.write(&resources::VOLUMES, &unprotected, "").await?;
+            volume = self
+                .write(&resources::VOLUMES, &unprotected, NO_SUBRESOURCE)
+                .await?;
         }
 
         if at(&volume, "metadata.deletionTimestamp").is_some() {
@@ -427,14 +457,14 @@ impl VolumeBinder {
         self.client
             .delete(
                 &resources::VOLUMES,
-                "",
+                CLUSTER_SCOPE,
                 str_at(&volume, "metadata.name"),
                 &options,
             )
             .await
     }
 
-    async fn volume(&self, key: &ObjectKey) -> Result<Action, kube::Error> {
+    async fn sync_volume(&self, key: &ObjectKey) -> Result<Action, kube::Error> {
         let Some(volume) = self.storage.volumes.get(key) else {
             return Ok(Action::AwaitChange);
         };
@@ -445,41 +475,41 @@ impl VolumeBinder {
             return self.reclaim(&key.name).await;
         }
 
-        self.step(&volume, claim).await.map(|()| Action::AwaitChange)
+        let action = plan::volume_step(&volume.tree, claim.as_ref());
+        self.execute(&volume, action).await?;
+
+        Ok(Action::AwaitChange)
     }
 
-    async fn step(&self, volume: &ClaimOrVolume, claim: Option<Value>) -> Result<(), kube::Error> {
-        match plan::volume_step(&volume.tree, claim.as_ref()) {
-            VolumeSyncAction::Nothing => Ok(()),
+    async fn execute(&self, volume: &ClaimOrVolume, action: VolumeSyncAction) -> Result<(), kube::Error> {
+        match action {
+            VolumeSyncAction::Nothing => {}
             VolumeSyncAction::QueueClaim => {
-                if let Some((namespace, name)) = plan::claim_key(&volume.tree) {
-                    self.queue.add(ObjectKey::new(namespace, name));
+                if let Some(key) = referenced_claim(&volume.tree) {
+                    self.queue.add(key);
                 }
-
-                Ok(())
             }
             VolumeSyncAction::Mismatch([of_volume, of_claim]) => {
                 self.event(&resources::VOLUMES, volume, Some(&of_volume));
 
-                let key =
-                    plan::claim_key(&volume.tree).map(|(namespace, name)| ObjectKey::new(namespace, name));
-
-                if let Some(claim) = key.and_then(|key| self.storage.claims.get(&key)) {
+                if let Some(key) = referenced_claim(&volume.tree)
+                    && let Some(claim) = self.storage.claims.get(&key)
+                {
                     self.event(&resources::CLAIMS, &claim, Some(&of_claim));
                 }
-
-                Ok(())
             }
-            VolumeSyncAction::Unbind(tree) => self.write(&resources::VOLUMES, &tree, "").await.map(drop),
-            VolumeSyncAction::Phase(phase, note) => {
-                if let Some(status) = plan::volume_status(&volume.tree, phase, note.as_ref()) {
+            VolumeSyncAction::Unbind(tree) => {
+                self.write(&resources::VOLUMES, &tree, NO_SUBRESOURCE).await?;
+            }
+            VolumeSyncAction::Phase(phase, event) => {
+                if let Some(status) = plan::volume_status(&volume.tree, phase, event.as_ref()) {
                     self.write(&resources::VOLUMES, &status, "status").await?;
-                    self.event(&resources::VOLUMES, volume, note.as_ref());
+                    self.event(&resources::VOLUMES, volume, event.as_ref());
                 }
-
-                Ok(())
             }
         }
+
+        Ok(())
     }
 
     /// The claim that a volume refers to. The cache may lack it, so the server is asked before a volume is
@@ -496,7 +526,9 @@ impl VolumeBinder {
             .claims
             .get(&ObjectKey::new(namespace.as_str(), name.as_str()));
 
-        if let Some(claim) = known.filter(|claim| claim.metadata.uid == uid) {
+        if let Some(claim) = known
+            && claim.metadata.uid == uid
+        {
             return Ok(Some(claim.tree.clone()));
         }
 
@@ -535,12 +567,12 @@ impl VolumeBinder {
         self.client.update_whole(resource, place, tree).await
     }
 
-    fn event(&self, resource: &'static ResourceType, object: &ClaimOrVolume, note: Option<&VolumeEvent>) {
-        if let Some(note) = note {
-            let regarding = ObjectReference::new(resource, object.metadata());
+    fn event(&self, resource: &'static ResourceType, object: &ClaimOrVolume, event: Option<&VolumeEvent>) {
+        if let Some(event) = event {
+            let reference = ObjectReference::new(resource, object.metadata());
 
             self.recorder
-                .event(regarding, note.severity, note.reason, note.message.clone());
+                .event(reference, event.severity, event.reason, event.message.clone());
         }
     }
 }

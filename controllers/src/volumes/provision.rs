@@ -32,7 +32,7 @@ pub(super) struct ProvisionView<'a> {
     pub(super) node: Option<&'a Value>,
     /// The size of the other built-in volumes of that node.
     pub(super) taken: u64,
-    /// The setting [`copies::SETTING`].
+    /// The setting [`datasets::SETTING`].
     pub(super) is_sized: bool,
     /// The volume of the claim that is to be cloned, if that is bound.
     pub(super) source: Option<&'a Value>,
