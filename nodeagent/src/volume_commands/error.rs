@@ -1,4 +1,4 @@
-//! The reasons why an order fails.
+//! The reasons why a volume command fails.
 
 use std::io;
 use std::time::Duration;
@@ -49,7 +49,7 @@ pub(super) enum VolumeCommandError {
     Containers(RuntimeError),
     #[error("cannot start the process that copies the files: {0}")]
     Spawn(io::Error),
-    /// The `Worker` has failed, with its own text.
+    /// The worker has failed, with its own text.
     #[error("{0}")]
     Worker(String),
     #[error("the process that copies the files has not answered for {} s; check the disk of the node", .0.as_secs())]

@@ -1,6 +1,6 @@
-//! Checks each order against the volume and its pods, gives it a turn, and runs its steps.
+//! Checks each volume command against the volume and its pods, gives it a turn, and runs its steps.
 //!
-//! An order can arrive late, from a server whose attempt has been given up. Before the node replaces or discards data, it
+//! A volume command can arrive late, from a server whose attempt has been given up. Before the node replaces or discards data, it
 //! therefore reads the volume itself and looks for pods that have the data. If the API does not answer, the data stays.
 
 use std::collections::BTreeSet;
@@ -35,8 +35,8 @@ use crate::request::{SHORT, within};
 use crate::volumes;
 use crate::volumes::datasets::{self, DatasetLock, OpenDataset};
 
-/// Orders that run or wait. Servers send a few for each operation.
-const ORDERS_MAX: usize = 256;
+/// Volume commands that run or wait. Servers send a few for each operation.
+const COMMANDS_MAX: usize = 256;
 /// Processes for backups, for restores and for sending. Each may take 300 MB. Every kind has its own turns, so that none starves
 /// another.
 const WORKERS_MAX: usize = 2;
@@ -44,10 +44,10 @@ const WORKERS_MAX: usize = 2;
 const SMALL_BYTES_MAX: u64 = 1 << 30;
 /// Processes that receive, and need little memory. They never wait for a turn: the sender has one, for which others wait.
 const RECEIVERS_MAX: usize = 64;
-/// Pause between two looks for the pods of a `Dataset`. It adds to the downtime of a move.
+/// Pause between two looks for the pods of a dataset. It adds to the downtime of a move.
 const IDLE_POLL: Duration = Duration::from_millis(100);
 
-/// The orders of one agent.
+/// The volume commands of one agent.
 pub struct VolumeCommandExecutor {
     shared: Arc<AgentContext>,
     pods: PodTable,
@@ -61,10 +61,10 @@ pub struct VolumeCommandExecutor {
 }
 
 impl VolumeCommandExecutor {
-    /// `stop` cancels all orders.
+    /// `stop` cancels all volume commands.
     pub fn new(shared: Arc<AgentContext>, pods: PodTable, stop: CancellationToken) -> Self {
         let [all, backups, restores, senders, receivers] =
-            [ORDERS_MAX, WORKERS_MAX, WORKERS_MAX, WORKERS_MAX, RECEIVERS_MAX].map(Semaphore::new);
+            [COMMANDS_MAX, WORKERS_MAX, WORKERS_MAX, WORKERS_MAX, RECEIVERS_MAX].map(Semaphore::new);
 
         VolumeCommandExecutor {
             shared,
@@ -79,17 +79,17 @@ impl VolumeCommandExecutor {
         }
     }
 
-    /// Executes the order of a stream, which must be that of a server.
+    /// Executes the volume command of a stream, which must be that of a server.
     pub async fn serve(&self, stream: impl AsyncRead + AsyncWrite) {
-        let work = |order: VolumeCommand, mut link: CommandStream| async move {
+        let work = |command: VolumeCommand, mut link: CommandStream| async move {
             let lost = link.lost.clone();
             let mut pause = None;
 
             let result = lost
-                .run_until_cancelled(Box::pin(self.execute(order, &mut link, &mut pause)))
+                .run_until_cancelled(Box::pin(self.execute(command, &mut link, &mut pause)))
                 .await;
 
-            // The `VolumeWorker` has ended. The server learns the result when the pods have continued and their hooks have run.
+            // The worker has ended. The server learns the result when the pods have continued and their hooks have run.
             let report = match &mut pause {
                 Some(pause) => pause.end().await.map(Some),
                 None => Ok(None),
@@ -112,16 +112,16 @@ impl VolumeCommandExecutor {
 
     async fn execute(
         &self,
-        order: VolumeCommand,
+        command: VolumeCommand,
         link: &mut CommandStream,
         pause: &mut Option<VolumePause>,
     ) -> Result<VolumeCommandOutcome, VolumeCommandError> {
         let _counted = self.all.try_acquire().map_err(|_| VolumeCommandError::Busy {
-            limit: ORDERS_MAX,
+            limit: COMMANDS_MAX,
             what: "orders",
         })?;
 
-        let places = places(&order)?;
+        let places = places(&command)?;
 
         let subject = PauseTarget {
             shared: Arc::clone(&self.shared),
@@ -129,7 +129,7 @@ impl VolumeCommandExecutor {
             places,
         };
 
-        match order {
+        match command {
             VolumeCommand::Backup(sources) => {
                 let _turn = self.turn_to_back_up(&subject).await;
                 let _guards = self.exclude(&subject).await;
@@ -255,7 +255,7 @@ impl VolumeCommandExecutor {
         })
     }
 
-    /// Waits for the other orders that back up, fill or remove the same data, such as an attempt whose server is gone.
+    /// Waits for the other volume commands that back up, fill or remove the same data, such as an attempt whose server is gone.
     async fn exclude(&self, subject: &PauseTarget) -> Vec<KeyedGuard> {
         let mut guards = Vec::new();
 
@@ -303,7 +303,7 @@ impl VolumeCommandExecutor {
         work(link, &job, PauseOwner::Node(pause)).await
     }
 
-    /// Creates a `Dataset`, and has a `VolumeWorker` write its files. No pod can get it before it is complete.
+    /// Creates a dataset, and has a worker write its files. No pod can get it before it is complete.
     async fn fill(
         &self,
         link: &mut CommandStream,
@@ -344,7 +344,7 @@ impl VolumeCommandExecutor {
         Ok(outcome)
     }
 
-    /// Opens the `Dataset` that a volume names. A volume that no pod has used yet gets an empty one.
+    /// Opens the dataset that a volume names. A volume that no pod has used yet gets an empty one.
     async fn open(&self, place: &Dataset) -> Result<OpenDataset, VolumeCommandError> {
         let lock = datasets::lock(&self.shared, place).await;
 
@@ -360,7 +360,7 @@ impl VolumeCommandExecutor {
             });
         }
 
-        // A `Dataset` that came back now would not be set aside again, and an undelete would not find it.
+        // A dataset that came back now would not be set aside again, and an undelete would not find it.
         if directories::is_released(&volume, &self.shared.options.node_name) {
             return Err(VolumeCommandError::Deleted {
                 volume: place.volume.clone(),
@@ -381,7 +381,7 @@ impl VolumeCommandExecutor {
         })
     }
 
-    /// Opens a `Dataset` that no volume names. One that was replaced while this node was away has no time of its last change.
+    /// Opens a dataset that no volume names. One that was replaced while this node was away has no time of its last change.
     async fn open_kept(
         &self,
         subject: &PauseTarget,
@@ -400,7 +400,7 @@ impl VolumeCommandExecutor {
         })
     }
 
-    /// Locks a `Dataset` that may be replaced or removed: no pod has it, and the server confirms that its volume does not name
+    /// Locks a dataset that may be replaced or removed: no pod has it, and the server confirms that its volume does not name
     /// it.
     async fn unneeded(
         &self,
@@ -431,7 +431,7 @@ impl VolumeCommandExecutor {
         }
     }
 
-    /// Waits until no pod has the `Dataset`, and no container of a pod that had it runs.
+    /// Waits until no pod has the dataset, and no container of a pod that had it runs.
     async fn await_idle(&self, subject: &PauseTarget, place: &Dataset) -> Result<(), VolumeCommandError> {
         let mut seen = BTreeSet::new();
 
@@ -456,9 +456,9 @@ impl VolumeCommandExecutor {
     }
 }
 
-/// The `Dataset` of each volume of an order, in ascending order.
-fn places(order: &VolumeCommand) -> Result<Vec<Dataset>, VolumeCommandError> {
-    let mut places = match order {
+/// The dataset of each volume of a command, in ascending order.
+fn places(command: &VolumeCommand) -> Result<Vec<Dataset>, VolumeCommandError> {
+    let mut places = match command {
         VolumeCommand::Backup(sources) => sources.iter().map(|source| source.place.clone()).collect(),
         VolumeCommand::Restore { target, .. } | VolumeCommand::Receive(target) => vec![target.place.clone()],
         VolumeCommand::Send { place, .. }
@@ -511,7 +511,7 @@ fn scratch(opened: &OpenDataset) -> ScratchSpace {
     }
 }
 
-/// Runs a `VolumeWorker` to its end. Dropping the future kills it.
+/// Runs a worker to its end. Dropping the future kills it.
 async fn work(
     link: &mut CommandStream,
     job: &WorkerJob,

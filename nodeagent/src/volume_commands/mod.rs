@@ -1,11 +1,17 @@
-//! Executes what a server asks of the built-in volumes of this node: backups, restores, and the steps of a move.
+//! Executes the volume commands that servers send to this node: backups, restores, and the steps of a move.
 //!
-//! Each order has a stream of its own, and ends with it. `execute` checks an order and prepares the data of its volumes, a
-//! `Worker` process copies the files, and `relay` passes the frames between that process and the server. `pause` stops the pods
-//! of the volumes for the instant that a backup shows, and `hooks` runs their commands before and after that.
+//! Each command has a stream of its own, and ends with it. A node never opens such a stream, and has no credentials for the
+//! destination of backups. It therefore reaches only the repositories that a server offers with a command.
 //!
-//! A node never opens such a stream, and has no credentials for the destination of backups. It therefore reaches only the
-//! repositories that a server offers with an order.
+//! Start with `execute`. The files are copied by a worker process, whose code is in the crate `volume-data`.
+//!
+//! | Module | Responsibility |
+//! |---|---|
+//! | `stream` | reads the command, sends its result, and notices when the server is gone |
+//! | `execute` | checks the command, and prepares the datasets of its volumes |
+//! | `relay` | passes the frames between the worker and the server |
+//! | `pause` | freezes the pods of the volumes for the instant that a backup shows |
+//! | `hooks` | runs the commands of these pods before and after the pause |
 
 mod error;
 mod execute;

@@ -1,8 +1,8 @@
 //! Keeps the files of volumes from changing for a moment: runs the pre hooks of their pods, freezes the pods, and undoes both.
 //!
-//! No failure leaves a pod frozen. The pause is a task of its own, which outlasts its order. A shell thaws the pods when the
-//! agent dies or hangs. The next agent thaws them too, and runs the post hooks that are due. After the post hooks, volume files
-//! are thawed as well: a pod that has ended since its pre hook cannot undo an `fsfreeze`.
+//! No failure leaves a pod frozen. The pause is a task of its own, which outlasts its volume command. A shell thaws the pods
+//! when the agent dies or hangs. The next agent thaws them too, and runs the post hooks that are due. After the post hooks,
+//! volume files are thawed as well: a pod that has ended since its pre hook cannot undo an `fsfreeze`.
 
 use std::collections::BTreeSet;
 use std::process::Stdio;
@@ -35,7 +35,7 @@ const FREEZE_MAX: Duration = Duration::from_secs(10);
 /// The same after a pre hook. If that has frozen the file system, a process that writes stops only inside its system call.
 const FREEZE_AFTER_HOOK_MAX: Duration = Duration::from_secs(2);
 const FREEZE_POLL: Duration = Duration::from_millis(2);
-/// The time by which the limit of the agent exceeds that of the `Worker`, and the limit of the shell that of the agent.
+/// The time by which the limit of the agent exceeds that of the worker, and the limit of the shell that of the agent.
 const MARGIN: Duration = Duration::from_secs(5);
 
 /// Waits for the end of its input, at most for `$1` seconds, and writes `$2` to the files that follow. It ignores the signals
@@ -54,10 +54,10 @@ pub(super) struct PauseTarget {
     pub(super) places: Vec<Dataset>,
 }
 
-/// The pause of one order. Dropping it ends the pause.
+/// The pause of one volume command. Dropping it ends the pause.
 pub(super) struct VolumePause {
     subject: PauseTarget,
-    /// Whether the `Worker` expects a pre hook, and therefore writes nothing to the file systems of the volumes.
+    /// Whether the worker expects a pre hook, and therefore writes nothing to the file systems of the volumes.
     expects_hook: bool,
     released: CancellationToken,
     task: Option<JoinHandle<Result<PauseReport, VolumeCommandError>>>,
@@ -79,7 +79,7 @@ struct PausedPod {
     /// The pre hook has succeeded.
     is_prepared: bool,
     post: Option<BackupHook>,
-    /// Suspends the probes of the pod, and keeps another order from pausing it.
+    /// Suspends the probes of the pod, and keeps another volume command from pausing it.
     _guard: KeyedGuard,
 }
 
@@ -178,7 +178,7 @@ impl Drop for VolumePause {
     }
 }
 
-/// Thaws all pods at once. The result runs the post hooks that an earlier agent has left. Call it before the first order.
+/// Thaws all pods at once. The result runs the post hooks that an earlier agent has left. Call it before the first volume command.
 pub fn recover(shared: &AgentContext) -> impl Future<Output = ()> {
     for pod_dir in std::fs::read_dir(shared.options.pods_dir.join("pods"))
         .into_iter()
@@ -202,7 +202,7 @@ pub fn recover(shared: &AgentContext) -> impl Future<Output = ()> {
     let places = datasets::list()
         .unwrap_or_default()
         .into_iter()
-        .map(|copy| copy.place);
+        .map(|dataset| dataset.place);
 
     let images: Vec<FreezableMount> = places
         .filter(is_affected)
@@ -345,7 +345,7 @@ async fn hold(
     let holding = async {
         freeze(members, &mut report.warnings).await?;
 
-        // The order may have ended.
+        // The volume command may have ended.
         let _ = held.send(());
         tokio::time::sleep(PAUSE_MAX + MARGIN).await;
         Err(VolumeCommandError::PauseEnded(PAUSE_MAX))
@@ -359,7 +359,7 @@ async fn hold(
     frozen.thaw();
     report.frozen_for = began.elapsed();
 
-    // This closes the input of the shell. It must have ended before another order freezes the same pods.
+    // This closes the input of the shell. It must have ended before another volume command freezes the same pods.
     let _ = timeout(MARGIN, frozen.watchdog.wait()).await;
     result
 }

@@ -1,4 +1,4 @@
-//! Passes frames between a `Worker` and the server, and answers the `Worker`'s request for a pause.
+//! Passes frames between a worker and the server, and answers the worker's request for a pause.
 
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::SemaphorePermit;
@@ -10,15 +10,15 @@ use super::error::VolumeCommandError;
 use super::pause::VolumePause;
 use super::stream::{CommandStream, SILENCE_MAX};
 
-/// Who keeps the files from changing when the `Worker` asks for that.
+/// Who keeps the files from changing when the worker asks for that.
 pub(super) enum PauseOwner<'a> {
     /// The node pauses the pods.
     Node(&'a mut VolumePause),
-    /// The server stops them. It waits for all volumes of a pod, so the order gives up its turn for the others.
+    /// The server stops them. It waits for all volumes of a pod, so the volume command gives up its turn for the others.
     Server(Option<SemaphorePermit<'a>>),
 }
 
-/// Relays until the last message of the `Worker`. `None` if its output ends without one.
+/// Relays until the last message of the worker. `None` if its output ends without one.
 pub(super) async fn run(
     link: &mut CommandStream,
     (input, output): (&mut (impl AsyncWrite + Unpin), &mut (impl AsyncRead + Unpin)),
@@ -33,7 +33,7 @@ pub(super) async fn run(
 
     let down = async {
         while let Some(frame) = for_worker.recv().await {
-            // The output of a `Worker` that has ended says why.
+            // The output of a worker that has ended says why.
             let _ = frame.write(input).await;
         }
     };

@@ -1,4 +1,5 @@
-//! The stream of one order. Both directions run independently of the work, so that each side notices when the other is gone.
+//! The stream of one volume command. Both directions run independently of the work, so that each side notices when the other is
+//! gone.
 
 use std::time::Duration;
 
@@ -11,7 +12,7 @@ use volume_data::volume_commands::{CommandProgress, ControlMessage, VolumeComman
 
 use super::error::VolumeCommandError;
 
-/// Silence after which the other side counts as gone. Servers and `Worker` processes send something every few seconds.
+/// Silence after which the other side counts as gone. Servers and worker processes send something every few seconds.
 pub(super) const SILENCE_MAX: Duration = Duration::from_secs(60);
 /// Silence of the node after which it repeats its progress.
 const HEARTBEAT: Duration = Duration::from_secs(2);
@@ -19,10 +20,10 @@ const HEARTBEAT: Duration = Duration::from_secs(2);
 const LINGER: Duration = Duration::from_secs(10);
 /// Frames that wait for the server: a whole file of a repository, so that the end of a pause need not wait behind it.
 const OUTGOING_MAX: usize = 16;
-/// Frames that wait for the `Worker`. Further ones wait in the network.
+/// Frames that wait for the worker. Further ones wait in the network.
 const INCOMING_MAX: usize = 2;
 
-/// The stream as the work of an order sees it.
+/// The stream as the work of a volume command sees it.
 pub(super) struct CommandStream {
     pub(super) to_server: mpsc::Sender<VolumeFrame>,
     /// The frames of the server, and those that the node adds with `to_worker`.
@@ -32,7 +33,7 @@ pub(super) struct CommandStream {
     pub(super) lost: CancellationToken,
 }
 
-/// Reads the order, runs `work`, and sends its result. `work` must return soon after [`CommandStream::lost`].
+/// Reads the volume command, runs `work`, and sends its result. `work` must return soon after [`CommandStream::lost`].
 pub(super) async fn serve<F: Future<Output = Result<VolumeCommandOutcome, VolumeCommandError>>>(
     stream: impl AsyncRead + AsyncWrite,
     lost: CancellationToken,
@@ -59,7 +60,7 @@ pub(super) async fn serve<F: Future<Output = Result<VolumeCommandOutcome, Volume
 
     let working = async move {
         let result = match first {
-            Ok(Ok(Some(VolumeFrame::Control(ControlMessage::Order(order))))) => work(order, link).await,
+            Ok(Ok(Some(VolumeFrame::Control(ControlMessage::Order(command))))) => work(command, link).await,
             _ => {
                 drop(link);
                 Err(VolumeCommandError::Unknown)
@@ -95,7 +96,7 @@ async fn receive(reader: &mut (impl AsyncRead + Unpin), to_worker: &mpsc::Sender
             frame,
             VolumeFrame::Data(_) | VolumeFrame::Control(ControlMessage::Held)
         ) {
-            // The order may be done.
+            // The volume command may be done.
             let _ = to_worker.send(frame).await;
         }
     }

@@ -1,4 +1,4 @@
-//! Orders that end before they touch the disk: refusals, and the wait for the pods of a copy.
+//! Volume commands that end before they touch the disk: refusals, and the wait for the pods of a dataset.
 
 use std::sync::Arc;
 
@@ -19,8 +19,8 @@ use super::VolumeCommandExecutor;
 use crate::pod_table::PodTable;
 use crate::volumes::testing::VolumeFixture;
 
-async fn give(bench: &VolumeFixture, order: VolumeCommand) -> (DuplexStream, JoinHandle<()>) {
-    let orders = VolumeCommandExecutor::new(
+async fn give(bench: &VolumeFixture, command: VolumeCommand) -> (DuplexStream, JoinHandle<()>) {
+    let executor = VolumeCommandExecutor::new(
         Arc::clone(&bench.shared),
         PodTable::default(),
         CancellationToken::new(),
@@ -28,12 +28,12 @@ async fn give(bench: &VolumeFixture, order: VolumeCommand) -> (DuplexStream, Joi
 
     let (mut server, node) = tokio::io::duplex(1 << 16);
 
-    VolumeFrame::Control(ControlMessage::Order(order))
+    VolumeFrame::Control(ControlMessage::Order(command))
         .write(&mut server)
         .await
         .unwrap();
 
-    (server, tokio::spawn(async move { orders.serve(node).await }))
+    (server, tokio::spawn(async move { executor.serve(node).await }))
 }
 
 async fn next(server: &mut DuplexStream) -> ControlMessage {
@@ -52,16 +52,16 @@ async fn last(server: &mut DuplexStream) -> ControlMessage {
     }
 }
 
-async fn check_refused(bench: &VolumeFixture, order: VolumeCommand, expected: &str) {
-    let answer = last(&mut give(bench, order.clone()).await.0).await;
+async fn check_refused(bench: &VolumeFixture, command: VolumeCommand, expected: &str) {
+    let answer = last(&mut give(bench, command.clone()).await.0).await;
 
     assert!(
         matches!(&answer, ControlMessage::Failed(text) if text.contains(expected)),
-        "{order:?}: {answer:?}"
+        "{command:?}: {answer:?}"
     );
 }
 
-/// The orders that replace, remove or set aside a copy.
+/// The volume commands that replace, remove or set aside a dataset.
 fn changes(place: &Dataset) -> [VolumeCommand; 5] {
     let target = TargetDataset {
         place: place.clone(),
@@ -93,7 +93,7 @@ fn changes(place: &Dataset) -> [VolumeCommand; 5] {
 async fn no_order_changes_a_copy_that_a_volume_names_or_a_pod_has() {
     let bench = VolumeFixture::new().await;
     let named = Dataset::parse("pvc-test_named").unwrap();
-    let used = bench.give_copy("u", "pvc-test_used");
+    let used = bench.give_dataset("u", "pvc-test_used");
 
     let mut volume =
         json!({ "metadata": { "name": "pvc-test", "annotations": { PROVISIONED_BY: PROVISIONER } } });
@@ -111,8 +111,8 @@ async fn no_order_changes_a_copy_that_a_volume_names_or_a_pod_has() {
         (&used, "the uid u still has"),
         (&invalid, "not a valid name"),
     ] {
-        for order in changes(place) {
-            check_refused(&bench, order, expected).await;
+        for command in changes(place) {
+            check_refused(&bench, command, expected).await;
         }
     }
 
@@ -162,7 +162,7 @@ async fn a_late_order_does_not_bring_back_the_data_of_a_deleted_claim() {
 
     check_refused(&bench, send.clone(), "has been deleted").await;
 
-    // An undeleted claim has another uid, so the order gets as far as the next check.
+    // An undeleted claim has another uid, so the volume command gets as far as the next check.
     directories::pass_on(&mut volume, "b");
     bench.api.put("/api/v1/persistentvolumes", volume);
     check_refused(&bench, send, "on another node").await;
@@ -171,9 +171,9 @@ async fn a_late_order_does_not_bring_back_the_data_of_a_deleted_claim() {
 #[tokio::test]
 async fn a_copy_is_idle_when_its_last_pod_is_torn_down_and_a_silent_server_ends_the_wait() {
     let bench = VolumeFixture::new().await;
-    let order = VolumeCommand::AwaitIdle(bench.give_copy("u", "pvc-test_used"));
+    let command = VolumeCommand::AwaitIdle(bench.give_dataset("u", "pvc-test_used"));
     tokio::time::pause();
-    let (mut silent, serving) = give(&bench, order.clone()).await;
+    let (mut silent, serving) = give(&bench, command.clone()).await;
     serving.await.unwrap();
 
     while let Some(frame) = VolumeFrame::read(&mut silent).await.unwrap() {
@@ -183,7 +183,7 @@ async fn a_copy_is_idle_when_its_last_pod_is_torn_down_and_a_silent_server_ends_
         );
     }
 
-    let (mut server, _serving) = give(&bench, order).await;
+    let (mut server, _serving) = give(&bench, command).await;
     assert!(matches!(next(&mut server).await, ControlMessage::Progress(_)));
     tokio::time::resume();
     crate::volumes::tear_down(&bench.shared, "u").await.unwrap();

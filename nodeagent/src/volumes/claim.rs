@@ -99,7 +99,7 @@ pub fn source_name(pod_dir: &Path, volume: &str) -> PathBuf {
     .unwrap_or_else(|| volume.into())
 }
 
-/// The `Dataset` of a built-in volume that a pod has as its volume of this name. Earlier versions have not recorded it.
+/// The dataset of a built-in volume that a pod has as its volume of this name. Earlier versions have not recorded it.
 pub fn place(pod_dir: &Path, volume: &str) -> Option<Dataset> {
     ClaimFiles {
         pod_dir,
@@ -108,7 +108,7 @@ pub fn place(pod_dir: &Path, volume: &str) -> Option<Dataset> {
     .place()
 }
 
-/// The uids of the pods that have a `Dataset` of a built-in volume, whether or not their objects exist.
+/// The uids of the pods that have a dataset of a built-in volume, whether or not their objects exist.
 pub fn pods_with(shared: &AgentContext, place: &Dataset) -> std::io::Result<BTreeSet<String>> {
     let files = Path::new(directories::ROOT).join(place.files());
     layout::pods_with(&shared.options.pods_dir.join("pods"), place, &files)
@@ -184,16 +184,16 @@ async fn set_up(request: VolumeSetupRequest<'_>) -> Result<(), VolumeError> {
 
 /// Sets up a volume of the built-in provisioner.
 ///
-/// An operation locks the volume, and then asks the node which pods have the `Dataset`. That question takes the lock of that
+/// An operation locks the volume, and then asks the node which pods have the dataset. That question takes the lock of that
 /// data, so either it finds the record of this pod, or the pod finds the volume locked.
 async fn of_copy(request: VolumeSetupRequest<'_>, place: &Dataset) -> Result<(), VolumeError> {
     let files = files(&request);
     let lock = datasets::lock(request.context.shared, place).await;
     let (claim, volume) = bound_volume(&request).await?;
-    check_copy(&volume, place)?;
+    check_dataset(&volume, place)?;
     check_node(request.context.shared, &volume["spec"]).await?;
     let path = &mount_point(&request, &volume)?;
-    files.set(ClaimFact::Copy, place.directory())?;
+    files.set(ClaimFact::Dataset, place.directory())?;
 
     // Another volume of the pod may have the same claim.
     if !files.is_mounted()? {
@@ -467,8 +467,8 @@ fn check_kept(claim: &Value) -> Result<(), ClaimError> {
     })
 }
 
-/// A further pod gets a `Dataset` only while its volume names it and no operation has stopped the pods of the volume.
-fn check_copy(volume: &Value, place: &Dataset) -> Result<(), ClaimError> {
+/// A further pod gets a dataset only while its volume names it and no operation has stopped the pods of the volume.
+fn check_dataset(volume: &Value, place: &Dataset) -> Result<(), ClaimError> {
     if let Some(operation) = directories::annotation(volume, LOCK) {
         return Err(ClaimError::Locked {
             operation: operation.to_owned(),
@@ -618,7 +618,7 @@ mod tests {
         assert_eq!(claim["status"]["capacity"]["storage"], "2");
     }
 
-    /// The pod has read the volume, and waits for the lock of the copy while an operation changes the volume.
+    /// The pod has read the volume, and waits for the lock of the dataset while an operation changes the volume.
     #[tokio::test]
     async fn a_pod_gets_no_copy_that_was_locked_or_moved_while_it_waited() {
         let bench = VolumeFixture::new().await;

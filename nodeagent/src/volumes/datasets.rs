@@ -1,8 +1,8 @@
-//! The data of the built-in volumes on this node: creates, mounts, enlarges and removes it. `api_objects::copies`
-//! describes which `Dataset` a volume names.
+//! Creates, mounts, enlarges and removes the datasets on this node. A *dataset* is one set of the data of a built-in volume;
+//! `api_objects::datasets` describes which one a volume names. Its file system is in a *volume file*, if the node can mount one.
 //!
-//! Each change needs the lock of the `Dataset`, and runs to its end even if the caller is cancelled. This module never asks
-//! whether a pod may have the data. It only refuses to remove one that a pod has ever had, and to replace a missing one by an
+//! Each change needs the [`DatasetLock`], and runs to its end even if the caller is cancelled. This module never asks whether a
+//! pod may have the data. It only refuses to remove a dataset that a pod has ever had, and to replace a missing one by an
 //! empty one.
 
 mod changed;
@@ -48,14 +48,14 @@ const ALLOCATION: &str = "copies";
 /// Pause between two looks at the disk while a directory is filled. A fast disk takes 100 MB in that time.
 const ROOM_POLL: Duration = Duration::from_millis(50);
 
-/// The lock of a `Dataset`, which need not exist.
+/// The lock of a dataset, which need not exist.
 pub struct DatasetLock<'a> {
     shared: &'a AgentContext,
     directory: DatasetDirectory,
     guard: KeyedGuard,
 }
 
-/// A `Dataset` on this node.
+/// A dataset on this node.
 #[derive(Clone, Debug)]
 pub struct ListedDataset {
     pub place: Dataset,
@@ -64,7 +64,7 @@ pub struct ListedDataset {
     pub image: Option<ListedVolumeFile>,
 }
 
-/// The volume file of a `Dataset`.
+/// The volume file of a dataset.
 #[derive(Clone, Copy, Debug)]
 pub struct ListedVolumeFile {
     /// The size of its volume.
@@ -82,15 +82,19 @@ pub struct FreezableMount {
 impl FreezableMount {
     /// `None` for a plain directory, whose file system is that of the host.
     pub fn of(place: &Dataset) -> Option<Self> {
-        let path = directory(Path::new(""), place.clone()).path();
+        if !has_image(place) {
+            return None;
+        }
 
-        has_image(place).then(|| Self {
+        let path = directory_without_pods(place.clone()).path();
+
+        Some(Self {
             _lease: DatasetLease::take(&path),
             path,
         })
     }
 
-    /// Thaws the file system if it is frozen. Needs no lock of the `Dataset`.
+    /// Thaws the file system if it is frozen. Needs no lock of the dataset.
     pub async fn thaw(self) {
         let thaw = move || {
             volume_file::thaw(&self.path);
@@ -101,7 +105,7 @@ impl FreezableMount {
     }
 }
 
-/// Waits for the lock of a `Dataset`. A task must not take it twice.
+/// Waits for the lock of a dataset. A task must not take it twice.
 pub async fn lock<'a>(shared: &'a AgentContext, place: &Dataset) -> DatasetLock<'a> {
     let guard = shared
         .locks
@@ -125,10 +129,11 @@ impl DatasetLock<'_> {
         if self.directory.place.copy.is_some() {
             self.provide(volume).await?;
         } else {
-            let open = move |copy: &DatasetDirectory| {
-                copy.root()
-                    .open(&copy.place.volume, &own)
-                    .map_err(VolumeError::io("open", &copy.files()))
+            let open = move |dataset: &DatasetDirectory| {
+                dataset
+                    .root()
+                    .open(&dataset.place.volume, &own)
+                    .map_err(VolumeError::io("open", &dataset.files()))
             };
 
             self.run(open).await?;
@@ -136,22 +141,23 @@ impl DatasetLock<'_> {
 
         let is_for_user = writer.is_some_and(ownership::names_user);
 
-        let opened = self.run(move |copy| {
-            let opened = if is_for_user {
-                copy.root().open_to_all(&copy.files())
-            } else {
-                Ok(())
-            };
+        let open = move |dataset: &DatasetDirectory| {
+            let files = dataset.files();
 
-            opened
-                .and_then(|()| copy.files().metadata())
-                .map_err(VolumeError::io("open", &copy.files()))
-        });
+            if is_for_user {
+                let opened = dataset.root().open_to_all(&files);
+                opened.map_err(VolumeError::io("open", &files))?;
+            }
+
+            files.metadata().map_err(VolumeError::io("open", &files))
+        };
+
+        let metadata = self.run(open).await?;
 
         // An application that has restricted its directory may depend on the permissions in it.
-        let is_open_to_all = opened.await?.mode() & 0o002 != 0;
+        let is_open_to_all = metadata.mode() & 0o002 != 0;
 
-        if let Some(pod) = writer.filter(|_| is_open_to_all) {
+        if is_open_to_all && let Some(pod) = writer {
             ownership::give_to_pod(&self.shared.recorder, &path, pod)
                 .await
                 .map_err(VolumeError::io("change the group of", &path))?;
@@ -160,25 +166,25 @@ impl DatasetLock<'_> {
         Ok(path)
     }
 
-    /// Mounts the present `Dataset`, the deleted one, or a new one if the volume never had data.
+    /// Mounts the present dataset, the deleted one, or a new one if the volume never had data.
     async fn provide(&self, volume: &Value) -> Result<(), VolumeError> {
         let own = volume.clone();
 
-        let stage = self.run(move |copy| {
-            let taken = copy.root().take_back(&copy.place.directory(), &own);
+        let take_back = move |dataset: &DatasetDirectory| {
+            let taken = dataset.root().take_back(&dataset.place.directory(), &own);
+            taken.map_err(VolumeError::io("open", &dataset.path()))?;
 
-            taken
-                .map_err(VolumeError::io("open", &copy.path()))
-                .and_then(|_| copy.stage())
-        });
+            dataset.stage()
+        };
+
+        let stage = self.run(take_back).await?;
 
         let place = &self.directory.place;
         let bytes = datasets::bytes(volume);
+        let never_had_data = place.copy.as_deref() == Some(FIRST) && annotation(volume, USED).is_none();
 
-        match stage.await? {
-            DatasetStage::Absent
-                if place.copy.as_deref() == Some(FIRST) && annotation(volume, USED).is_none() =>
-            {
+        match stage {
+            DatasetStage::Absent if never_had_data => {
                 self.build(bytes, annotation(volume, FILE_SYSTEM.1), DatasetStage::Served)
                     .await?;
             }
@@ -193,19 +199,19 @@ impl DatasetLock<'_> {
 
         let namespace = str_at(volume, "spec.claimRef.namespace").to_owned();
 
-        self.run(move |copy| {
-            copy.serve()
-                .inspect(|()| deleted::note_namespace(&copy.path(), &namespace))
+        self.run(move |dataset| {
+            dataset.serve()?;
+            deleted::note_namespace(&dataset.path(), &namespace);
+            Ok(())
         })
         .await
     }
 
-    /// Opens a complete `Dataset` for a `Worker`. `None` if the node does not have it.
+    /// Opens a complete dataset for a worker. `None` if the node does not have it.
     pub async fn open(&self) -> Result<Option<OpenDataset>, VolumeError> {
-        if matches!(
-            self.run(DatasetDirectory::stage).await?,
-            DatasetStage::Absent | DatasetStage::Incomplete
-        ) {
+        let stage = self.run(DatasetDirectory::stage).await?;
+
+        if matches!(stage, DatasetStage::Absent | DatasetStage::Incomplete) {
             return Ok(None);
         }
 
@@ -213,10 +219,10 @@ impl DatasetLock<'_> {
         self.lease().await.map(Some)
     }
 
-    /// Opens a deleted or retired `Dataset` for a `Worker`, if it was last changed at this time. [`Self::give_back`] or else
+    /// Opens a deleted or retired dataset for a worker, if it was last changed at this time. [`Self::give_back`] or else
     /// the sweep sets it aside again.
     pub async fn open_kept(&self, last_change: Timestamp) -> Result<Option<OpenDataset>, VolumeError> {
-        if self.run(move |copy| copy.borrow(last_change)).await? {
+        if self.run(move |dataset| dataset.borrow(last_change)).await? {
             self.open().await
         } else {
             Ok(None)
@@ -225,10 +231,11 @@ impl DatasetLock<'_> {
 
     /// Sets aside what [`Self::open_kept`] has opened.
     pub async fn give_back(&self) -> Result<(), VolumeError> {
-        self.run(DatasetDirectory::give_back).await.map(drop)
+        self.run(DatasetDirectory::give_back).await?;
+        Ok(())
     }
 
-    /// Creates an empty `Dataset`, which no pod gets before [`Self::complete`]. It replaces an incomplete one, a complete one
+    /// Creates an empty dataset, which no pod gets before [`Self::complete`]. It replaces an incomplete one, a complete one
     /// only with `replace`, and never one that a pod has had.
     pub async fn create(
         &self,
@@ -236,14 +243,14 @@ impl DatasetLock<'_> {
         file_system: Option<&str>,
         replace: bool,
     ) -> Result<OpenDataset, VolumeError> {
-        let copy = self.directory.place.directory();
+        let dataset = self.directory.place.directory();
 
         if self.directory.place.copy.is_none() {
-            return Err(DatasetError::InvalidName { copy }.into());
+            return Err(DatasetError::InvalidName { dataset }.into());
         }
 
         if !replace && self.run(DatasetDirectory::stage).await? == DatasetStage::Unserved {
-            return Err(DatasetError::Complete { copy }.into());
+            return Err(DatasetError::Complete { dataset }.into());
         }
 
         self.discard().await?;
@@ -251,45 +258,56 @@ impl DatasetLock<'_> {
         self.lease().await
     }
 
-    /// Writes the files of a new `Dataset` to the disk, and permits its use.
+    /// Writes the files of a new dataset to the disk, and permits its use.
     pub async fn complete(&self, opened: OpenDataset) -> Result<(), VolumeError> {
-        self.run(move |copy| copy.complete().map(|()| drop(opened))).await
+        self.run(move |dataset| {
+            dataset.complete()?;
+
+            // The lease lasts until here, also if the caller is cancelled.
+            drop(opened);
+            Ok(())
+        })
+        .await
     }
 
-    /// Removes a `Dataset` that no pod has ever had, if it exists.
+    /// Removes a dataset that no pod has ever had, if it exists.
     pub async fn discard(&self) -> Result<(), VolumeError> {
         self.run(DatasetDirectory::discard).await
     }
 
-    /// Keeps a `Dataset` like the data of a deleted volume, if it exists.
+    /// Keeps a dataset like the data of a deleted volume, if it exists.
     pub async fn retire(&self) -> Result<(), VolumeError> {
-        self.run(|copy| copy.retire(Timestamp::now().as_second())).await
+        self.run(|dataset| dataset.retire(Timestamp::now().as_second()))
+            .await
     }
 
-    /// Keeps the `Dataset` of a deleted volume, if it exists.
+    /// Keeps the dataset of a deleted volume, if it exists.
     pub async fn set_aside(&self, volume: Value) -> Result<(), VolumeError> {
-        self.run(move |copy| copy.set_aside(&volume, Timestamp::now().as_second()))
+        self.run(move |dataset| dataset.set_aside(&volume, Timestamp::now().as_second()))
             .await
     }
 
     /// Enlarges a volume file for a volume of `bytes`. A directory needs nothing.
     pub async fn grow(&self, bytes: u64) -> Result<(), VolumeError> {
-        let Some(length) = self.run(move |copy| copy.length_for(bytes)).await? else {
+        let Some(length) = self.run(move |dataset| dataset.length_for(bytes)).await? else {
             return Ok(());
         };
 
         self.allocate(length).await?;
-        self.run(move |copy| copy.grow(bytes)).await
+        self.run(move |dataset| dataset.grow(bytes)).await
     }
 
-    /// Tries an enlargement that is due, and returns whether only the pods that have the `Dataset` prevent it.
+    /// Tries an enlargement that is due, and returns whether only the pods that have the dataset prevent it.
     pub async fn grows_only_without_its_pods(&self, bytes: u64) -> bool {
-        matches!(self.run(move |copy| copy.length_for(bytes)).await, Ok(Some(_)))
-            && self.is_used_by_pods().await.unwrap_or(false)
-            && matches!(
-                self.grow(bytes).await,
-                Err(VolumeError::Copy(DatasetError::GrowsLater(_)))
-            )
+        let length = self.run(move |dataset| dataset.length_for(bytes)).await;
+        let is_due = matches!(length, Ok(Some(_)));
+
+        if !is_due || !self.is_used_by_pods().await.unwrap_or(false) {
+            return false;
+        }
+
+        let grown = self.grow(bytes).await;
+        matches!(grown, Err(VolumeError::Dataset(DatasetError::GrowsLater(_))))
     }
 
     /// Whether the files are mounted into the directory of a pod.
@@ -305,18 +323,17 @@ impl DatasetLock<'_> {
     ) -> Result<(), VolumeError> {
         let format = geometry::choose(file_system, bytes, volume_file::support(&self.directory.root))?;
 
-        let blueprint = DatasetSpec {
+        let spec = DatasetSpec {
             format,
             is_demanded: file_system.is_some(),
             bytes,
             stage,
         };
 
-        let _room = self
-            .make_room(format.map_or(0, |format| format.image_bytes(blueprint.capacity())))
-            .await?;
+        let file_bytes = format.map_or(0, |format| format.file_bytes(spec.capacity()));
+        let _room = self.make_room(file_bytes).await?;
 
-        self.run(move |copy| copy.build(blueprint)).await
+        self.run(move |dataset| dataset.build(spec)).await
     }
 
     async fn mount(&self) -> Result<(), VolumeError> {
@@ -324,10 +341,14 @@ impl DatasetLock<'_> {
 
         // A mounted volume file is usable with the few holes that it may have, also on a full disk.
         if !self.directory.is_mounted() {
-            self.allocate(0).await?;
+            self.fill_holes().await?;
         }
 
         self.run(DatasetDirectory::mount).await
+    }
+
+    async fn fill_holes(&self) -> Result<(), VolumeError> {
+        self.allocate(0).await
     }
 
     /// Gives a volume file at least this length, and fills its holes.
@@ -344,8 +365,10 @@ impl DatasetLock<'_> {
 
         // Filling the holes of a volume file in use matters more than the distance to the threshold.
         let is_urgent = length <= present && (missing <= geometry::MIB || self.directory.is_mounted());
-        let _room = self.make_room(if is_urgent { 0 } else { missing }).await?;
-        self.run(move |copy| copy.allocate(length)).await
+        let needed = if is_urgent { 0 } else { missing };
+        let _room = self.make_room(needed).await?;
+
+        self.run(move |dataset| dataset.allocate(length)).await
     }
 
     /// Makes sure that `bytes` are spare until the guard is dropped. Deleted data is removed only if that is enough.
@@ -354,21 +377,22 @@ impl DatasetLock<'_> {
             return Ok(None);
         }
 
-        let gauge = VolumeDiskMeter::new(self.shared).await;
+        let meter = VolumeDiskMeter::new(self.shared).await;
         let guard = self.shared.locks.lock(ALLOCATION).await;
 
         // The holes that fstrim has made in mounted volume files are filled with the next sweep.
-        let is_mounted = |copy: &&ListedDataset| directory(Path::new(""), copy.place.clone()).is_mounted();
+        let mut holes = 0;
 
-        let holes: u64 = list()
-            .unwrap_or_default()
-            .iter()
-            .filter(is_mounted)
-            .filter_map(|copy| Some(copy.image?.holes))
-            .sum();
+        for dataset in list().unwrap_or_default() {
+            if let Some(volume_file) = dataset.image
+                && directory_without_pods(dataset.place).is_mounted()
+            {
+                holes += volume_file.holes;
+            }
+        }
 
         let room = |freed: u64| {
-            let room = gauge.read();
+            let room = meter.read();
 
             VolumeDiskSpace {
                 available: (room.available + freed).saturating_sub(holes),
@@ -405,7 +429,7 @@ impl DatasetLock<'_> {
 
     async fn lease(&self) -> Result<OpenDataset, VolumeError> {
         let bytes = VolumeDiskMeter::new(self.shared).await.read().scratch();
-        self.run(move |copy| copy.lease(bytes)).await
+        self.run(move |dataset| dataset.lease(bytes)).await
     }
 
     async fn run<T: Send + 'static>(
@@ -416,7 +440,7 @@ impl DatasetLock<'_> {
 
         if !directory.place.is_valid() {
             return Err(DatasetError::InvalidName {
-                copy: directory.place.directory(),
+                dataset: directory.place.directory(),
             }
             .into());
         }
@@ -424,8 +448,9 @@ impl DatasetLock<'_> {
         let disk = self.shared.options.volume_disk.clone();
 
         let work = move || {
-            disk.map_or(Ok(()), |disk| disk.0())
-                .map_err(DatasetError::NoDisk)?;
+            if let Some(disk) = disk {
+                disk.0().map_err(DatasetError::NoDisk)?;
+            }
 
             work(&directory)
         };
@@ -440,7 +465,7 @@ impl DatasetLock<'_> {
     }
 }
 
-/// The time after which no file of a `Dataset` has changed. `None` if that is unknown.
+/// The time after which no file of a dataset has changed. `None` if that is unknown.
 pub async fn last_change(opened: OpenDataset) -> Option<Timestamp> {
     tokio::task::spawn_blocking(move || changed::walk(&opened.files))
         .await
@@ -448,15 +473,15 @@ pub async fn last_change(opened: OpenDataset) -> Option<Timestamp> {
         .flatten()
 }
 
-/// Returns when a `Dataset` of `bytes` that is being filled must take no more of the disk. A volume file already has its
+/// Returns when a dataset of `bytes` that is being filled must take no more of the disk. A volume file already has its
 /// space.
 pub async fn overflow(shared: &AgentContext, place: &Dataset, bytes: u64) -> VolumeError {
     if has_image(place) {
         return std::future::pending().await;
     }
 
-    let gauge = VolumeDiskMeter::new(shared).await;
-    exhausted(|| gauge.read(), bytes).await.into()
+    let meter = VolumeDiskMeter::new(shared).await;
+    exhausted(|| meter.read(), bytes).await.into()
 }
 
 async fn exhausted(mut read: impl FnMut() -> VolumeDiskSpace, bytes: u64) -> DatasetError {
@@ -484,11 +509,11 @@ async fn exhausted(mut read: impl FnMut() -> VolumeDiskSpace, bytes: u64) -> Dat
 pub async fn sweep(shared: &AgentContext) -> io::Result<()> {
     let files = deleted::on_disk(|root| root.files()).await?;
 
-    let places = files
+    let places: Vec<Dataset> = files
         .iter()
-        .filter_map(|file| Dataset::parse(file.strip_prefix(NEW).unwrap_or(file)));
-
-    let places: Vec<Dataset> = places.filter(|place| place.copy.is_some()).collect();
+        .filter_map(|file| Dataset::parse(file.strip_prefix(NEW).unwrap_or(file)))
+        .filter(|place| place.copy.is_some())
+        .collect();
 
     let table = if places.is_empty() {
         Vec::new()
@@ -500,26 +525,27 @@ pub async fn sweep(shared: &AgentContext) -> io::Result<()> {
     let mut result = Ok(());
 
     for place in places {
-        let Some(copy) = lock(shared, &place).now_or_never() else {
+        let Some(dataset_lock) = lock(shared, &place).now_or_never() else {
             continue;
         };
 
         let mounts = Arc::clone(&mounts);
         let is_unbuilt = files.contains(&format!("{NEW}{}", place.directory()));
 
-        let swept = copy.run(move |copy| {
+        let swept = dataset_lock.run(move |dataset| {
             if is_unbuilt {
-                copy.remove_unbuilt()?;
+                dataset.remove_unbuilt()?;
             }
 
-            // The table is older than the lock, so only a new one can show that the `Dataset` is idle.
-            copy.sweep(|| Ok(copy.is_bound_in(&mounts) || copy.is_used_by_pods()?))
+            // The table is older than the lock, so only a new one can show that the dataset is idle.
+            dataset.sweep(|| Ok(dataset.is_bound_in(&mounts) || dataset.is_used_by_pods()?))
         });
 
+        // A failure does not stop the sweep of the other datasets. The first one is returned.
         result = result.and(swept.await);
 
-        if copy.directory.is_mounted() {
-            result = result.and(copy.allocate(0).await);
+        if dataset_lock.directory.is_mounted() {
+            result = result.and(dataset_lock.fill_holes().await);
         }
     }
 
@@ -533,42 +559,39 @@ pub async fn sweep(shared: &AgentContext) -> io::Result<()> {
     deleted::on_disk(move |root| {
         freezing::arrange();
 
-        left.iter()
-            .try_for_each(|file| root.remove(file))
-            .and(root.finish())
+        let removed = left.iter().try_for_each(|file| root.remove(file));
+        let finished = root.finish();
+        removed.and(finished)
     })
     .await?;
 
     result.map_err(io::Error::other)
 }
 
-/// Each `Dataset` that is neither deleted nor retired. Blocks briefly.
+/// Lists the datasets that are neither deleted nor retired. Blocks briefly.
 pub fn list() -> io::Result<Vec<ListedDataset>> {
     let listed = |place: Dataset| {
-        let copy = directory(Path::new(""), place);
+        let dataset = directory_without_pods(place);
 
-        let image = copy.extent().map(|(length, allocated)| ListedVolumeFile {
-            size: copy.size(),
+        let volume_file = dataset.extent().map(|(length, allocated)| ListedVolumeFile {
+            size: dataset.size(),
             holes: length - allocated,
         });
 
         ListedDataset {
-            is_complete: !matches!(copy.stage(), Ok(DatasetStage::Incomplete)),
-            image,
-            place: copy.place,
+            is_complete: !matches!(dataset.stage(), Ok(DatasetStage::Incomplete)),
+            image: volume_file,
+            place: dataset.place,
         }
     };
 
-    Ok(VolumeRoot(Path::new(ROOT))
-        .places()?
-        .into_iter()
-        .map(listed)
-        .collect())
+    let places = VolumeRoot(Path::new(ROOT)).places()?;
+    Ok(places.into_iter().map(listed).collect())
 }
 
-/// Whether a `Dataset` has a volume file, and therefore a file system of its own.
+/// Whether a dataset has a volume file, and therefore a file system of its own.
 pub fn has_image(place: &Dataset) -> bool {
-    directory(Path::new(""), place.clone()).extent().is_some()
+    directory_without_pods(place.clone()).extent().is_some()
 }
 
 /// Why the disk with the volumes is missing, if it is.
@@ -577,12 +600,12 @@ pub async fn missing_disk(shared: &AgentContext) -> Option<String> {
     tokio::task::spawn_blocking(move || disk.0()).await.ok()?.err()
 }
 
-/// The space that the files of a `Dataset` take at most, if that is known without reading them. Blocks briefly.
+/// The space that the files of a dataset take at most, if that is known without reading them. Blocks briefly.
 pub fn used_bytes(shared: &AgentContext, place: &Dataset) -> Option<u64> {
-    let copy = directory(Path::new(""), place.clone());
+    let dataset = directory_without_pods(place.clone());
 
-    match copy.extent() {
-        Some(_) if copy.is_mounted() => file_system(&copy.files()).map(|disk| disk.used),
+    match dataset.extent() {
+        Some(_) if dataset.is_mounted() => file_system(&dataset.files()).map(|disk| disk.used),
         Some((_, allocated)) => Some(allocated),
         None => Some(shared.options.metrics.sizes().volumes()?.get(place)?.used.bytes),
     }
@@ -594,13 +617,17 @@ pub fn obstacle_to_sized_volumes() -> Option<&'static str> {
 }
 
 /// What the node reports. `loose` is the space that deleted data and plain directories take.
-pub fn space(room: VolumeDiskSpace, copies: &[ListedDataset], loose: u64) -> VolumeSpace {
-    let images = || copies.iter().filter_map(|copy| copy.image);
+pub fn space(room: VolumeDiskSpace, datasets: &[ListedDataset], loose: u64) -> VolumeSpace {
+    let mut holes = 0;
+    let mut sizes = 0;
 
-    let free =
-        (room.available + loose).saturating_sub(room.kept() + images().map(|image| image.holes).sum::<u64>());
+    for volume_file in datasets.iter().filter_map(|dataset| dataset.image) {
+        holes += volume_file.holes;
+        sizes += volume_file.size;
+    }
 
-    let bytes = geometry::sizes_within(free) + images().map(|image| image.size).sum::<u64>();
+    let free = (room.available + loose).saturating_sub(room.kept() + holes);
+    let bytes = geometry::sizes_within(free) + sizes;
 
     VolumeSpace {
         bytes,
@@ -611,16 +638,17 @@ pub fn space(room: VolumeDiskSpace, copies: &[ListedDataset], loose: u64) -> Vol
 
 /// Unmounts all volume files, which frees their loop devices. No agent may run.
 pub fn unmount_all() -> Result<(), VolumeError> {
-    for file in VolumeRoot(Path::new(ROOT))
-        .files()
-        .map_err(VolumeError::io("read", ROOT.as_ref()))?
-    {
+    let root = Path::new(ROOT);
+    let files = VolumeRoot(root).files().map_err(VolumeError::io("read", root))?;
+
+    for file in files {
         let Some(place) = Dataset::parse(file.strip_prefix(NEW).unwrap_or(&file)) else {
             continue;
         };
 
-        let copy = directory(Path::new(""), place);
-        copy.remove_unbuilt().and_then(|()| copy.detach())?;
+        let dataset = directory_without_pods(place);
+        dataset.remove_unbuilt()?;
+        dataset.detach()?;
     }
 
     Ok(())
@@ -634,9 +662,15 @@ fn directory(pods_dir: &Path, place: Dataset) -> DatasetDirectory {
     }
 }
 
+/// For callers that never ask which pods have the dataset.
+fn directory_without_pods(place: Dataset) -> DatasetDirectory {
+    let no_pods_dir = Path::new("");
+    directory(no_pods_dir, place)
+}
+
 fn missing(place: &Dataset, volume: &Value) -> DatasetError {
-    let [namespace, claim] =
-        ["spec.claimRef.namespace", "spec.claimRef.name"].map(|path| str_at(volume, path));
+    let namespace = str_at(volume, "spec.claimRef.namespace");
+    let claim = str_at(volume, "spec.claimRef.name");
 
     let mut advice =
         format!("restore it with `kontiki restore --volumes --at TIME pvc/{claim} -n {namespace}`");

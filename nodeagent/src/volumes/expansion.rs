@@ -102,7 +102,7 @@ pub(super) async fn if_due<F: Future<Output = Result<(), ExpansionError>>>(
     Ok(())
 }
 
-/// Enlarges the `Dataset` of a built-in volume that a pod has mounted, if that is due. The caller does not hold its lock.
+/// Enlarges the dataset of a built-in volume that a pod has mounted, if that is due. The caller does not hold its lock.
 pub(super) async fn of_copy(
     request: VolumeSetupRequest<'_>,
     claim: &Value,
@@ -113,7 +113,7 @@ pub(super) async fn of_copy(
     };
 
     if_due(request, (claim, volume), |bytes| {
-        grow_copy(request.context.shared, &place, volume, bytes)
+        grow_dataset(request.context.shared, &place, volume, bytes)
     })
     .await
 }
@@ -180,7 +180,7 @@ pub(super) async fn of_requested(
         return Ok(());
     };
 
-    grow_copy(
+    grow_dataset(
         shared,
         place,
         volume,
@@ -191,7 +191,7 @@ pub(super) async fn of_requested(
     Ok(report(shared, &claim, completed(&claim, due)).await.map(drop)?)
 }
 
-async fn grow_copy(
+async fn grow_dataset(
     shared: &AgentContext,
     place: &Dataset,
     volume: &Value,

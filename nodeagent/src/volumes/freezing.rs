@@ -12,7 +12,7 @@ use api_objects::directories::ROOT;
 use rustix::mount::{UnmountFlags, mount_bind, unmount};
 use values::mountinfo::{self, MountEntry};
 
-/// The mount point of a volume file in the directory of its `VolumeCopy`.
+/// The mount point of a volume file in the directory of its dataset.
 pub const MOUNT: &str = "mount";
 /// The further mount point.
 const LATEST: &str = "latest";
@@ -85,7 +85,7 @@ fn too_early(table: &[u8], root: &Path) -> Vec<PathBuf> {
             && after.iter().all(|later| later.source != mount.source)
     });
 
-    // A `VolumeCopy` that is being built has a name with a dot. Its directory is about to be renamed, and a pod mounts it next.
+    // A dataset that is being built has a name with a dot. Its directory is about to be renamed, and a pod mounts it next.
     let is_built = |directory: &&Path| {
         directory
             .file_name()

@@ -44,8 +44,8 @@ pub(super) enum ClaimFact {
     HostPath,
     /// The device or directory of a local volume.
     Source,
-    /// The directory of the `Dataset` of a built-in volume. It is written before the mount.
-    Copy,
+    /// The directory of the dataset of a built-in volume. It is written before the mount.
+    Dataset,
 }
 
 impl ClaimFact {
@@ -56,7 +56,7 @@ impl ClaimFact {
             ClaimFact::Link => "claim-links",
             ClaimFact::HostPath => "host-paths",
             ClaimFact::Source => "local-devices",
-            ClaimFact::Copy => "claim-copies",
+            ClaimFact::Dataset => "claim-copies",
         }
     }
 
@@ -167,9 +167,9 @@ impl ClaimFiles<'_> {
         self.set(ClaimFact::Link, device)
     }
 
-    /// The `Dataset` of a built-in volume that the pod has.
+    /// The dataset of a built-in volume that the pod has.
     pub(super) fn place(self) -> Option<Dataset> {
-        Dataset::parse(self.get(ClaimFact::Copy)?.to_str()?)
+        Dataset::parse(self.get(ClaimFact::Dataset)?.to_str()?)
     }
 
     fn earlier(self) -> PathBuf {
@@ -224,7 +224,7 @@ pub(super) fn inline(pod_dir: &Path, earlier: &str, volume: &Value) -> PathBuf {
 
 /// Removes the links that make a pod a user of its volumes, which must be unmounted.
 pub(super) fn release(pod_dir: &Path) -> Result<(), VolumeError> {
-    let records = [ClaimFact::HostPath, ClaimFact::Link, ClaimFact::Copy].map(ClaimFact::directory);
+    let records = [ClaimFact::HostPath, ClaimFact::Link, ClaimFact::Dataset].map(ClaimFact::directory);
 
     for directory in records
         .into_iter()
@@ -237,9 +237,9 @@ pub(super) fn release(pod_dir: &Path) -> Result<(), VolumeError> {
     Ok(())
 }
 
-/// The uids of the pods below `pods` that have a `Dataset` of a built-in volume, whose files are in `files`.
+/// The uids of the pods below `pods` that have a dataset of a built-in volume, whose files are in `files`.
 pub(super) fn pods_with(pods: &Path, place: &Dataset, files: &Path) -> io::Result<BTreeSet<String>> {
-    // A volume file that has shut down shows no identity. It needs none: each pod with a named `Dataset` has a record.
+    // A volume file that has shut down shows no identity. It needs none: each pod with a named dataset has a record.
     let own = identity(files).or_else(|error| {
         if place.copy.is_some() {
             Ok(None)
@@ -251,7 +251,9 @@ pub(super) fn pods_with(pods: &Path, place: &Dataset, files: &Path) -> io::Resul
     let mut found = BTreeSet::new();
 
     for pod_dir in entries(pods)? {
-        let mut has = ClaimFact::Copy.all(&pod_dir)?.contains(&place.directory().into())
+        let mut has = ClaimFact::Dataset
+            .all(&pod_dir)?
+            .contains(&place.directory().into())
             || ClaimFact::HostPath
                 .all(&pod_dir)?
                 .iter()
@@ -422,12 +424,12 @@ mod tests {
             std::fs::create_dir_all(directory).expect("a directory");
         }
 
-        for (uid, copy) in [("new", "pvc-a_first"), ("other", "pvc-a_second")] {
+        for (uid, dataset) in [("new", "pvc-a_first"), ("other", "pvc-a_second")] {
             ClaimFiles {
                 pod_dir: &pod_dir(uid),
                 name: "v",
             }
-            .set(ClaimFact::Copy, copy)
+            .set(ClaimFact::Dataset, dataset)
             .expect("recorded");
         }
 

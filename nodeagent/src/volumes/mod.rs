@@ -1,6 +1,6 @@
 //! The volumes of a pod on this node.
 //!
-//! Each volume type implements [`Volume`] in a file of its own and has a row in [`TYPES`]. Setting up is idempotent and
+//! Each volume type implements [`VolumePlugin`] in a file of its own and has a row in [`TYPES`]. Setting up is idempotent and
 //! may be repeated while the pod runs. A volume of any other type is an error that names the type, never a silent empty
 //! directory.
 //!
@@ -113,7 +113,7 @@ pub fn path(pod_dir: &Path, volume: &Spec) -> Option<PathBuf> {
 
 /// Whether no container can write to the volume.
 pub fn is_read_only(volume: &Spec) -> bool {
-    type_of(volume).is_some_and(|kind| kind.is_read_only(volume))
+    type_of(volume).is_some_and(|plugin| plugin.is_read_only(volume))
 }
 
 /// Whether the files of the volume may be on a file server, because the agent neither writes them nor provides the volume.
@@ -124,19 +124,20 @@ pub fn is_external(pod_dir: &Path, volume: &Spec) -> bool {
 /// Sets up the volumes that the pod needs. Returns the first failure.
 pub async fn set_up(context: VolumeSetupContext<'_>, pod: &Pod) -> Result<(), MountFailure> {
     let _guard = lock(context.shared, spec::uid(pod)).await;
-    let mut volumes: Vec<&Spec> = spec::needed_volumes(pod).collect();
-    volumes.retain(|volume| !claim::ClaimVolume.matches(volume));
+
+    let mut volumes: Vec<&Spec> = spec::needed_volumes(pod)
+        .filter(|volume| !claim::ClaimVolume.matches(volume))
+        .collect();
 
     // The source of a claim decides whether it is set up although no container mounts it.
-    volumes.extend(
-        spec::spec(pod)
-            .volumes
-            .iter()
-            .flatten()
-            .filter(|volume| claim::ClaimVolume.matches(volume)),
-    );
+    for volume in spec::spec(pod).volumes.iter().flatten() {
+        if claim::ClaimVolume.matches(volume) {
+            volumes.push(volume);
+        }
+    }
 
-    set_up_each(context, pod, volumes, false).await
+    let is_update = false;
+    set_up_each(context, pod, volumes, is_update).await
 }
 
 /// Updates the volumes whose content changes, unless `stop` is cancelled. Returns the first failure.
@@ -158,13 +159,9 @@ pub async fn update(
             && (scope == VolumeUpdateScope::All || is_generated(volume))
     };
 
-    set_up_each(
-        context,
-        pod,
-        spec::needed_volumes(pod).filter(is_due).collect(),
-        true,
-    )
-    .await
+    let volumes = spec::needed_volumes(pod).filter(is_due).collect();
+    let is_update = true;
+    set_up_each(context, pod, volumes, is_update).await
 }
 
 /// Releases every volume that has a directory, whether or not the pod's object still names it.
@@ -181,11 +178,7 @@ pub async fn tear_down(shared: &AgentContext, pod_uid: &str) -> Result<(), Volum
         unmount_in(&volumes_dir(pod_dir, kind))?;
 
         // Removing a mount point also ends the copies of its mount in other mount namespaces.
-        for point in std::fs::read_dir(volumes_dir(pod_dir, kind))
-            .into_iter()
-            .flatten()
-            .flatten()
-        {
+        for point in entries(&volumes_dir(pod_dir, kind)) {
             let _ = std::fs::remove_dir(point.path());
         }
     }
@@ -193,11 +186,9 @@ pub async fn tear_down(shared: &AgentContext, pod_uid: &str) -> Result<(), Volum
     disk::release(shared, pod_uid).await?;
     csi::release(shared, pod_uid).await?;
 
-    for kind in TYPES {
-        let volumes = std::fs::read_dir(volumes_dir(pod_dir, kind.directory()));
-
-        for volume in volumes.into_iter().flatten().flatten() {
-            kind.tear_down(&volume.path())?;
+    for plugin in TYPES {
+        for volume in entries(&volumes_dir(pod_dir, plugin.directory())) {
+            plugin.tear_down(&volume.path())?;
         }
     }
 
@@ -218,8 +209,13 @@ pub fn remove(pod_dir: &Path) -> Result<(), VolumeError> {
     crate::tree::remove(pod_dir).map_err(VolumeError::io("remove", pod_dir))
 }
 
+/// Yields nothing for a directory that cannot be read. Most pods lack the directories of most volume types.
+fn entries(directory: &Path) -> impl Iterator<Item = std::fs::DirEntry> + use<> {
+    std::fs::read_dir(directory).into_iter().flatten().flatten()
+}
+
 fn type_of(volume: &Spec) -> Option<&'static dyn VolumePlugin> {
-    TYPES.into_iter().find(|kind| kind.matches(volume))
+    TYPES.into_iter().find(|plugin| plugin.matches(volume))
 }
 
 /// Orders the set-up, the updates and the release of the volumes of a pod.
@@ -227,19 +223,23 @@ async fn lock(shared: &AgentContext, pod_uid: &str) -> KeyedGuard {
     shared.locks.lock(&format!("volumes/{pod_uid}")).await
 }
 
-/// A volume that fails or waits must not keep a token from being renewed.
+/// Returns the first failure, but goes on with the other volumes.
 async fn set_up_each(
     context: VolumeSetupContext<'_>,
     pod: &Pod,
     mut volumes: Vec<&Spec>,
     is_update: bool,
 ) -> Result<(), MountFailure> {
+    // Generated volumes come first: a volume that fails or waits must not keep a token from being renewed.
     volumes.sort_by_key(|volume| !is_generated(volume));
+
     let mut result = Ok(());
     let used = AtomicUsize::new(0);
 
     for volume in volumes {
-        match set_up_one(context, pod, volume, &PayloadBudget::new(&used), is_update).await {
+        let budget = PayloadBudget::new(&used);
+
+        match set_up_one(context, pod, volume, &budget, is_update).await {
             Err(failure) if failure.is_attach_limit() && !is_update => return Err(failure),
             other => result = result.and(other),
         }
@@ -256,19 +256,20 @@ async fn set_up_one(
     is_update: bool,
 ) -> Result<(), MountFailure> {
     let result = match type_of(volume) {
-        Some(kind) => {
-            kind.convert(context.pod_dir, volume);
-            let path = kind.path(context.pod_dir, volume);
+        Some(plugin) => {
+            plugin.convert(context.pod_dir, volume);
+            let path = plugin.path(context.pod_dir, volume);
 
-            kind.set_up(VolumeSetupRequest {
-                context,
-                pod,
-                volume,
-                path: &path,
-                budget,
-                is_update,
-            })
-            .await
+            plugin
+                .set_up(VolumeSetupRequest {
+                    context,
+                    pod,
+                    volume,
+                    path: &path,
+                    budget,
+                    is_update,
+                })
+                .await
         }
         None => Err(unsupported(volume)),
     };
@@ -367,7 +368,7 @@ mod tests {
             assert_eq!(path(Path::new("/pod"), &volume), Some(PathBuf::from(expected)));
 
             assert_eq!(
-                TYPES.iter().filter(|kind| kind.matches(&volume)).count(),
+                TYPES.iter().filter(|plugin| plugin.matches(&volume)).count(),
                 1,
                 "{volume:?}"
             );

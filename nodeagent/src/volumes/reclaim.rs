@@ -124,12 +124,12 @@ impl Reclaimer<'_> {
 
         let unused = (!open.is_empty()).then(|| open.join(","));
         let deleted = listing().await?;
-        let copies = deleted::copies().await?;
+        let kept_datasets = deleted::kept_datasets().await?;
 
-        if [unused.as_ref(), deleted.as_ref(), copies.as_ref()]
+        if [unused.as_ref(), deleted.as_ref(), kept_datasets.as_ref()]
             != [UNUSED, KEPT, kept::COPIES].map(annotation)
         {
-            let annotations = json!({ UNUSED: unused, KEPT: deleted, kept::COPIES: copies });
+            let annotations = json!({ UNUSED: unused, KEPT: deleted, kept::COPIES: kept_datasets });
             let version = &node.metadata.resource_version;
 
             patch_node(
@@ -156,16 +156,16 @@ impl Reclaimer<'_> {
         }
 
         // The annotation names only the last of several volumes.
-        for copy in datasets::list()
+        for dataset in datasets::list()
             .unwrap_or_default()
             .iter()
-            .filter(|copy| copy.place.copy.is_some())
+            .filter(|dataset| dataset.place.copy.is_some())
         {
-            if let Ok(Some(volume)) = deleted::volume(self.shared, &copy.place.volume).await
-                && Dataset::of(&volume).as_ref() == Some(&copy.place)
-                && let Err(error) = expansion::of_requested(self.shared, &copy.place, &volume).await
+            if let Ok(Some(volume)) = deleted::volume(self.shared, &dataset.place.volume).await
+                && Dataset::of(&volume).as_ref() == Some(&dataset.place)
+                && let Err(error) = expansion::of_requested(self.shared, &dataset.place, &volume).await
             {
-                tracing::debug!(%error, volume = %copy.place.volume, "failed to enlarge a volume");
+                tracing::debug!(%error, volume = %dataset.place.volume, "failed to enlarge a volume");
             }
         }
     }

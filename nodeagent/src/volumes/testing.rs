@@ -65,7 +65,8 @@ impl VolumeFixture {
         };
 
         let runtime = Arc::new(FakeRuntime::with_images(&["box:1"]));
-        let shared = crate::shared(client, runtime.clone(), options, rules, &CancellationToken::new()).await;
+        let shared =
+            crate::build_context(client, runtime.clone(), options, rules, &CancellationToken::new()).await;
 
         VolumeFixture {
             api,
@@ -75,14 +76,14 @@ impl VolumeFixture {
         }
     }
 
-    /// Records that a pod has the `Dataset` with this directory.
-    pub fn give_copy(&self, uid: &str, directory: &str) -> Dataset {
+    /// Records that a pod has the dataset with this directory.
+    pub fn give_dataset(&self, uid: &str, directory: &str) -> Dataset {
         let files = ClaimFiles {
             pod_dir: &self.shared.options.pod_dir(uid),
             name: "v",
         };
 
-        files.set(ClaimFact::Copy, directory).expect("recorded");
+        files.set(ClaimFact::Dataset, directory).expect("recorded");
         files.place().expect("the name of a copy")
     }
 

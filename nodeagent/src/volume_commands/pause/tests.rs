@@ -18,7 +18,7 @@ use crate::volume_commands::relay::{self, PauseOwner};
 use crate::volume_commands::stream;
 use crate::volumes::testing::VolumeFixture;
 
-/// The running pod `default/web` with the uid `u` and a copy.
+/// The running pod `default/web` with the uid `u` and a dataset.
 struct Rig {
     bench: VolumeFixture,
     subject: PauseTarget,
@@ -111,7 +111,7 @@ impl Rig {
         let pods = PodTable::default();
         pods.entries.write().unwrap().insert("u".into(), entry);
         pods.is_listed.send_replace(true);
-        let places = vec![bench.give_copy("u", "pvc-a_first")];
+        let places = vec![bench.give_dataset("u", "pvc-a_first")];
 
         let subject = PauseTarget {
             shared: Arc::clone(&bench.shared),
@@ -294,10 +294,10 @@ async fn the_node_answers_the_worker_and_ends_the_pause_when_the_server_is_gone(
 
     let others = async {
         let data = VolumeFrame::Data(vec![1].into());
-        let order = ControlMessage::Order(VolumeCommand::Backup(Vec::new()));
+        let command = ControlMessage::Order(VolumeCommand::Backup(Vec::new()));
 
         for frame in [
-            VolumeFrame::Control(order),
+            VolumeFrame::Control(command),
             VolumeFrame::Control(ControlMessage::Alive),
             data.clone(),
         ] {

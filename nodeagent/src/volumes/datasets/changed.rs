@@ -1,4 +1,4 @@
-//! When the files of a deleted or retired `Dataset` were last changed. A restore to a later moment takes these files instead
+//! When the files of a deleted or retired dataset were last changed. A restore to a later moment takes these files instead
 //! of a backup.
 //!
 //! The time is the newest ctime, which no pod can set. If it is unknown, the time at which the data was set aside counts, so a
@@ -10,10 +10,10 @@ use std::{fs, io};
 use jiff::{SignedDuration, Timestamp};
 
 use super::root::DeletedVolume;
-use super::volume_file::IMAGE;
+use super::volume_file::VOLUME_FILE;
 use crate::tree::{self, WalkEntry, WalkVisitor};
 
-/// The file in the directory of a `Dataset`. It begins with the second in which the data was set aside, because it stays when
+/// The file in the directory of a dataset. It begins with the second in which the data was set aside, because it stays when
 /// the data comes back.
 const FILE: &str = "changed";
 /// The walk delays the deletion of other volumes by a few seconds at most.
@@ -34,14 +34,14 @@ pub(super) fn walk(files: &Path) -> Option<Timestamp> {
     newest.time.checked_add(TICK).ok()
 }
 
-/// The last change below `files` in the `Dataset` in `directory`, which no pod has.
+/// The last change below `files` in the dataset in `directory`, which no pod has.
 pub(super) fn find(directory: &Path, files: &Path) -> Option<Timestamp> {
     if let Some(time) = walk(files) {
         return Some(time);
     }
 
     // A volume file that has come back and was never mounted still has the last result.
-    let [image, record] = [IMAGE, FILE].map(|name| {
+    let [volume_file, record] = [VOLUME_FILE, FILE].map(|name| {
         directory
             .join(name)
             .metadata()
@@ -49,7 +49,7 @@ pub(super) fn find(directory: &Path, files: &Path) -> Option<Timestamp> {
             .ok()
     });
 
-    let is_untouched = !files.exists() && image? <= record?;
+    let is_untouched = !files.exists() && volume_file? <= record?;
 
     fs::read_to_string(directory.join(FILE))
         .ok()
@@ -67,7 +67,7 @@ pub(super) fn record(directory: &Path, changed: Timestamp, since: i64) {
     }
 }
 
-/// The time after which no file of the `Dataset` in `directory` has changed.
+/// The time after which no file of the dataset in `directory` has changed.
 pub(super) fn read(directory: &Path, kept: &DeletedVolume) -> Timestamp {
     let recorded = || {
         // In the directory of a volume of the type hostPath, a pod could have written the file.
@@ -125,14 +125,14 @@ mod tests {
             fs::create_dir_all(directory.join("data/tables")).unwrap();
             let file = fs::File::create(directory.join("data/tables/one")).unwrap();
             file.set_modified(std::time::UNIX_EPOCH).unwrap();
-            let image = fs::File::create(directory.join(IMAGE)).unwrap();
+            let volume_file = fs::File::create(directory.join(VOLUME_FILE)).unwrap();
             let unmounted = || find(&directory, &directory.join("unmounted"));
             assert_eq!(unmounted(), None);
             let found = find(&directory, &directory.join("data")).unwrap();
             record(&directory, found, recorded_at);
             assert_eq!(unmounted(), Some(found));
 
-            image
+            volume_file
                 .set_modified((found + SignedDuration::from_hours(1)).into())
                 .unwrap();
 

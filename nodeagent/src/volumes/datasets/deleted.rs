@@ -19,7 +19,7 @@ use crate::context::AgentContext;
 use crate::request::{SHORT, within};
 use crate::usage::disk;
 
-/// The file in the directory of a `Dataset` that names the namespace of its claim.
+/// The file in the directory of a dataset that names the namespace of its claim.
 const NAMESPACE: &str = "namespace";
 
 /// The state of the PersistentVolume whose data was set aside.
@@ -38,7 +38,7 @@ pub async fn all() -> io::Result<Vec<DeletedVolume>> {
     on_disk(|root| root.deleted()).await
 }
 
-/// The space that a deleted `Dataset` takes. Blocks, and reads all directories of one without a volume file.
+/// The space that a deleted dataset takes. Blocks, and reads all directories of one without a volume file.
 pub fn bytes(deleted: &DeletedVolume) -> u64 {
     let path = Path::new(ROOT).join(deleted.file());
 
@@ -105,7 +105,7 @@ fn order_of_removal<T>(kept: Vec<(String, u64, T)>) -> Vec<T> {
     ranked.into_iter().rev().map(|(_, item)| item).collect()
 }
 
-/// Records in the directory of a `Dataset` whose data it has. A failure only makes it count with the data of no namespace.
+/// Records in the directory of a dataset whose data it has. A failure only makes it count with the data of no namespace.
 pub(super) fn note_namespace(directory: &Path, namespace: &str) {
     let file = directory.join(NAMESPACE);
 
@@ -159,7 +159,7 @@ pub async fn remove(shared: &AgentContext, deleted: DeletedVolume, reason: &str)
 pub async fn report(shared: &AgentContext) -> io::Result<()> {
     patch_node(
         shared,
-        json!({ "annotations": { KEPT: listing().await?, kept::COPIES: copies().await? } }),
+        json!({ "annotations": { KEPT: listing().await?, kept::COPIES: kept_datasets().await? } }),
     )
     .await
 }
@@ -193,7 +193,7 @@ pub async fn listing() -> io::Result<Option<String>> {
 }
 
 /// The value of [`kept::COPIES`].
-pub async fn copies() -> io::Result<Option<String>> {
+pub async fn kept_datasets() -> io::Result<Option<String>> {
     on_disk(|root| {
         Ok(kept::listing(root.kept()?.iter().rev().map(|(one, file)| {
             (&one.place, changed::read(&root.0.join(file), one))

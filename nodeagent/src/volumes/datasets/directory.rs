@@ -1,4 +1,4 @@
-//! The directory of one `Dataset`, and the changes to it. All functions block, and the caller holds the lock of the directory.
+//! The directory of one dataset, and the changes to it. All functions block, and the caller holds the lock of the directory.
 //!
 //! | File | Content |
 //! |---|---|
@@ -8,15 +8,15 @@
 //! | `mount/ballast` | takes the headroom of a filled volume file, as far as the files have not needed it |
 //! | `size` | the size of the volume in bytes, as far as the volume file has grown |
 //! | `changed` | when the files were last changed, as of the last deletion or retirement |
-//! | `borrowed` | exists while a `Worker` reads a deleted or retired `Dataset`, which has its plain name for that time |
-//! | `incomplete` | exists while a `Worker` fills the `Dataset` |
-//! | `unserved` | exists from then on, until a pod gets the `Dataset` |
+//! | `borrowed` | exists while a worker reads a deleted or retired dataset, which has its plain name for that time |
+//! | `incomplete` | exists while a worker fills the dataset |
+//! | `unserved` | exists from then on, until a pod gets the dataset |
 //!
-//! A `Dataset` is built under the name `.new.NAME` and then renamed. The directory of a volume of the type hostPath has only
+//! A dataset is built under the name `.new.NAME` and then renamed. The directory of a volume of the type hostPath has only
 //! the files of its pods, so none of these names means anything in it.
 
 use std::fs::{self, DirBuilder, File, Permissions};
-use std::io::{self, Write as _};
+use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
@@ -34,9 +34,9 @@ use super::volume_file::{self, DatasetVolumeFile, MOUNT};
 use crate::volumes::VolumeError;
 use crate::volumes::error::DatasetError;
 
-/// The prefix of a `Dataset` that is being built.
+/// The prefix of a dataset that is being built.
 pub(super) const NEW: &str = ".new.";
-/// The prefix of a `Worker`'s scratch directory on the host's disk.
+/// The prefix of a worker's scratch directory on the host's disk.
 pub(super) const HOST_SCRATCH: &str = ".scratch.";
 const SCRATCH: &str = "mount/scratch";
 const BALLAST: &str = "mount/ballast";
@@ -46,7 +46,7 @@ const SIZE: &str = "size";
 const INCOMPLETE: &str = "incomplete";
 const UNSERVED: &str = "unserved";
 
-/// Where a `Dataset` is, or would be.
+/// Where a dataset is, or would be.
 #[derive(Clone, Debug)]
 pub(super) struct DatasetDirectory {
     pub(super) root: PathBuf,
@@ -55,7 +55,7 @@ pub(super) struct DatasetDirectory {
     pub(super) pods_dir: PathBuf,
 }
 
-/// How far a `Dataset` has come.
+/// How far a dataset has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum DatasetStage {
     Absent,
@@ -65,7 +65,7 @@ pub(super) enum DatasetStage {
     Served,
 }
 
-/// What a new `Dataset` is made of.
+/// What a new dataset is made of.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct DatasetSpec {
     /// `None` for a plain directory.
@@ -76,7 +76,7 @@ pub(super) struct DatasetSpec {
     pub(super) stage: DatasetStage,
 }
 
-/// An existing `Dataset` that a `Worker` reads or fills. While this value lives, it is not unmounted, renamed or removed.
+/// An existing dataset that a worker reads or fills. While this value lives, it is not unmounted, renamed or removed.
 /// The scratch directories are removed after its end.
 #[derive(Debug)]
 pub struct OpenDataset {
@@ -133,7 +133,7 @@ impl DatasetDirectory {
         })
     }
 
-    fn image(&self) -> Result<Option<DatasetVolumeFile>, VolumeError> {
+    fn volume_file(&self) -> Result<Option<DatasetVolumeFile>, VolumeError> {
         self.place
             .copy
             .as_ref()
@@ -165,35 +165,35 @@ impl DatasetDirectory {
         let is_due = self.extent().is_some() && self.size() < bytes;
 
         is_due
-            .then(|| Ok(volume_file::format(&self.path())?.image_bytes(bytes)))
+            .then(|| Ok(volume_file::format(&self.path())?.file_bytes(bytes)))
             .transpose()
     }
 
-    /// Creates the `Dataset`, whose volume file is then mounted. A format that the class has not demanded gives way to one
+    /// Creates the dataset, whose volume file is then mounted. A format that the class has not demanded gives way to one
     /// that works.
-    pub(super) fn build(&self, mut blueprint: DatasetSpec) -> Result<(), VolumeError> {
+    pub(super) fn build(&self, mut spec: DatasetSpec) -> Result<(), VolumeError> {
         loop {
             self.remove_unbuilt()?;
 
-            let Err(error) = self.build_once(blueprint) else {
+            let Err(error) = self.build_once(spec) else {
                 return Ok(());
             };
 
             self.remove_unbuilt()?;
 
-            blueprint.format = match (&error, blueprint.format) {
-                _ if blueprint.is_demanded => return Err(error),
-                (VolumeError::Copy(DatasetError::NoAllocation), Some(_)) => None,
-                (VolumeError::Copy(_), Some(VolumeFileFormat::Xfs)) => Some(VolumeFileFormat::Ext4),
+            spec.format = match (&error, spec.format) {
+                _ if spec.is_demanded => return Err(error),
+                (VolumeError::Dataset(DatasetError::NoAllocation), Some(_)) => None,
+                (VolumeError::Dataset(_), Some(VolumeFileFormat::Xfs)) => Some(VolumeFileFormat::Ext4),
                 _ => return Err(error),
             };
 
-            let kind = blueprint.format.map_or("directory", VolumeFileFormat::name);
+            let kind = spec.format.map_or("directory", VolumeFileFormat::name);
             tracing::warn!(%error, copy = self.place.directory(), kind, "failed to create a volume file, trying another kind");
         }
     }
 
-    fn build_once(&self, blueprint: DatasetSpec) -> Result<(), VolumeError> {
+    fn build_once(&self, spec: DatasetSpec) -> Result<(), VolumeError> {
         let name = format!("{NEW}{}", self.place.directory());
         let new = self.root.join(&name);
 
@@ -202,8 +202,8 @@ impl DatasetDirectory {
 
         created.map_err(VolumeError::io("create", &new))?;
 
-        if let Some(format) = blueprint.format {
-            DatasetVolumeFile::create(&new, format, blueprint.capacity())?;
+        if let Some(format) = spec.format {
+            DatasetVolumeFile::create(&new, format, spec.capacity())?;
         }
 
         let finish = || {
@@ -211,12 +211,13 @@ impl DatasetDirectory {
             fs::create_dir_all(&files)?;
             fs::set_permissions(&files, Permissions::from_mode(0o755))?;
 
-            if blueprint.stage == DatasetStage::Incomplete {
+            if spec.stage == DatasetStage::Incomplete {
                 File::create(new.join(INCOMPLETE))?;
             }
 
-            sync(&files).and_then(|()| sync(&new.join(MOUNT)))?;
-            write_size(&new, blueprint.bytes)?;
+            durable::sync_directory(&files)?;
+            durable::sync_directory(&new.join(MOUNT))?;
+            write_size(&new, spec.bytes)?;
             self.root().rename(&name, &self.place.directory())
         };
 
@@ -226,7 +227,7 @@ impl DatasetDirectory {
     /// Removes what a failed or interrupted [`Self::build`] has left.
     pub(super) fn remove_unbuilt(&self) -> Result<(), VolumeError> {
         let name = format!("{NEW}{}", self.place.directory());
-        DatasetVolumeFile::of(&self.root.join(&name))?.map_or(Ok(()), |image| image.detach())?;
+        DatasetVolumeFile::of(&self.root.join(&name))?.map_or(Ok(()), |volume_file| volume_file.detach())?;
 
         self.root()
             .remove(&name)
@@ -235,12 +236,14 @@ impl DatasetDirectory {
 
     /// Gives the volume file at least this length, and fills its holes.
     pub(super) fn allocate(&self, length: u64) -> Result<(), VolumeError> {
-        self.image()?.map_or(Ok(()), |image| image.allocate(length))
+        self.volume_file()?
+            .map_or(Ok(()), |volume_file| volume_file.allocate(length))
     }
 
     /// Makes the files available.
     pub(super) fn mount(&self) -> Result<(), VolumeError> {
-        self.image()?.map_or(Ok(()), |image| image.mount())?;
+        self.volume_file()?
+            .map_or(Ok(()), |volume_file| volume_file.mount())?;
 
         self.files()
             .metadata()
@@ -256,7 +259,9 @@ impl DatasetDirectory {
             && volume_file::is_broken(&path).map_err(VolumeError::io("read the mounts of", &path))?
             && !self.is_in_use()?
         {
-            self.image()?.map(|image| image.unmount()).transpose()?;
+            self.volume_file()?
+                .map(|volume_file| volume_file.unmount())
+                .transpose()?;
         }
 
         Ok(())
@@ -264,16 +269,18 @@ impl DatasetDirectory {
 
     /// Enlarges the file system to the length of the volume file, which is enough for `bytes`.
     pub(super) fn grow(&self, bytes: u64) -> Result<(), VolumeError> {
-        let Some(image) = self.image()? else { return Ok(()) };
-        image.mount()?;
+        let Some(volume_file) = self.volume_file()? else {
+            return Ok(());
+        };
+        volume_file.mount()?;
         let format = volume_file::format(&self.path())?;
         let length = self.extent().unwrap_or_default().0;
 
-        if let Err(error) = image.grow_mounted(format) {
+        if let Err(error) = volume_file.grow_mounted(format) {
             let is_grown =
-                format == VolumeFileFormat::Ext4 && !self.is_in_use()? && image.grow_unmounted()?;
+                format == VolumeFileFormat::Ext4 && !self.is_in_use()? && volume_file.grow_unmounted()?;
 
-            image.mount()?;
+            volume_file.mount()?;
 
             if !is_grown {
                 return Err(error);
@@ -288,11 +295,11 @@ impl DatasetDirectory {
         }
 
         // Growing clears blocks by punching holes.
-        image.allocate(length)?;
+        volume_file.allocate(length)?;
         write_size(&self.path(), bytes).map_err(VolumeError::io("write to", &self.path()))
     }
 
-    /// Records that pods may write to the `Dataset`. From then on, only the deletion of its volume or its retirement removes
+    /// Records that pods may write to the dataset. From then on, only the deletion of its volume or its retirement removes
     /// it.
     pub(super) fn serve(&self) -> Result<(), VolumeError> {
         self.root()
@@ -302,7 +309,7 @@ impl DatasetDirectory {
         let marker = self.path().join(UNSERVED);
 
         if self.stage()? == DatasetStage::Unserved {
-            let removed = fs::remove_file(&marker).and_then(|()| sync(&self.path()));
+            let removed = fs::remove_file(&marker).and_then(|()| durable::sync_directory(&self.path()));
             removed.map_err(VolumeError::io("remove", &marker))?;
         }
 
@@ -311,7 +318,7 @@ impl DatasetDirectory {
             .map_err(VolumeError::io("open", &self.files()))
     }
 
-    /// Opens the mounted `Dataset` for a `Worker`.
+    /// Opens the mounted dataset for a worker.
     pub(super) fn lease(&self, host_scratch_bytes: u64) -> Result<OpenDataset, VolumeError> {
         let lease = DatasetLease::take(&self.path());
         let private = |path: &Path| DirBuilder::new().recursive(true).mode(0o700).create(path);
@@ -335,7 +342,7 @@ impl DatasetDirectory {
         })
     }
 
-    /// Writes all files to the disk, and then permits the use of the `Dataset`.
+    /// Writes all files to the disk, and then permits the use of the dataset.
     pub(super) fn complete(&self) -> Result<(), VolumeError> {
         let format = self
             .extent()
@@ -349,8 +356,7 @@ impl DatasetDirectory {
                 self.add_ballast(format.headroom(self.size()))?;
             }
 
-            fs::rename(self.path().join(INCOMPLETE), self.path().join(UNSERVED))?;
-            sync(&self.path())
+            durable::rename(&self.path().join(INCOMPLETE), &self.path().join(UNSERVED))
         };
 
         complete().map_err(VolumeError::io("complete", &self.path()))
@@ -378,17 +384,18 @@ impl DatasetDirectory {
         })
     }
 
-    /// Removes a `Dataset` that no pod has ever had.
+    /// Removes a dataset that no pod has ever had.
     pub(super) fn discard(&self) -> Result<(), VolumeError> {
         if self.stage()? == DatasetStage::Served {
             return Err(DatasetError::Served {
-                copy: self.place.directory(),
+                dataset: self.place.directory(),
             }
             .into());
         }
 
         self.check_unused()?;
-        self.image()?.map_or(Ok(()), |image| image.detach())?;
+        self.volume_file()?
+            .map_or(Ok(()), |volume_file| volume_file.detach())?;
 
         self.root()
             .remove(&self.place.directory())
@@ -408,11 +415,11 @@ impl DatasetDirectory {
             .map_err(VolumeError::io("rename", &self.path()))
     }
 
-    /// Renames the `Dataset` of a deleted volume. A pod that was deleted by force may still have it.
+    /// Renames the dataset of a deleted volume. A pod that was deleted by force may still have it.
     pub(super) fn set_aside(&self, volume: &Value, now: i64) -> Result<(), VolumeError> {
         if leases::cover(&self.path()) {
             return Err(DatasetError::InUse {
-                copy: self.place.directory(),
+                dataset: self.place.directory(),
             }
             .into());
         }
@@ -432,7 +439,7 @@ impl DatasetDirectory {
         renamed.map_err(VolumeError::io("rename", &self.path()))
     }
 
-    /// Makes a deleted or retired `Dataset` readable, if it was last changed at this time. Returns whether it is.
+    /// Makes a deleted or retired dataset readable, if it was last changed at this time. Returns whether it is.
     pub(super) fn borrow(&self, last_change: Timestamp) -> Result<bool, VolumeError> {
         let all = self.root().kept().map_err(VolumeError::io("read", &self.root))?;
 
@@ -451,7 +458,7 @@ impl DatasetDirectory {
         }
     }
 
-    /// Undoes [`Self::borrow`], unless a `Worker` still reads the `Dataset`. Returns whether it was borrowed.
+    /// Undoes [`Self::borrow`], unless a worker still reads the dataset. Returns whether it was borrowed.
     pub(super) fn give_back(&self) -> Result<bool, VolumeError> {
         let Some(kept) = self.root().borrowed(&self.place) else {
             return Ok(false);
@@ -470,7 +477,7 @@ impl DatasetDirectory {
 
     /// Unmounts the volume file for good. It keeps only the space of its files, if possible.
     fn put_away(&self, now: i64) -> Result<(), VolumeError> {
-        let image = self.image()?;
+        let volume_file = self.volume_file()?;
         let is_idle = self.place.copy.is_some() && !self.is_used_by_pods()?;
 
         // Mounting a volume file with holes could need space that the disk does not have.
@@ -481,7 +488,7 @@ impl DatasetDirectory {
 
         if is_safe
             && is_idle
-            && let Some(Err(error)) = image.as_ref().map(DatasetVolumeFile::trim)
+            && let Some(Err(error)) = volume_file.as_ref().map(DatasetVolumeFile::trim)
         {
             tracing::warn!(%error, copy = self.place.directory(), "failed to free the unused space of a volume file");
         }
@@ -490,7 +497,7 @@ impl DatasetDirectory {
             .then(|| changed::find(&self.path(), &self.files()))
             .flatten();
 
-        image.map_or(Ok(()), |image| image.detach())?;
+        volume_file.map_or(Ok(()), |volume_file| volume_file.detach())?;
 
         if let Some(time) = last_change {
             changed::record(&self.path(), time, now);
@@ -499,7 +506,7 @@ impl DatasetDirectory {
         Ok(())
     }
 
-    /// Removes what `Worker` processes have left, and unmounts the volume file if nothing uses it.
+    /// Removes what worker processes have left, and unmounts the volume file if nothing uses it.
     pub(super) fn sweep(
         &self,
         is_used_by_pods: impl FnOnce() -> Result<bool, VolumeError>,
@@ -526,7 +533,9 @@ impl DatasetDirectory {
         }
 
         if !is_used_by_pods()? {
-            self.image()?.map(|image| image.unmount()).transpose()?;
+            self.volume_file()?
+                .map(|volume_file| volume_file.unmount())
+                .transpose()?;
         }
 
         Ok(())
@@ -535,7 +544,7 @@ impl DatasetDirectory {
     fn check_unused(&self) -> Result<(), VolumeError> {
         if self.is_in_use()? {
             Err(DatasetError::InUse {
-                copy: self.place.directory(),
+                dataset: self.place.directory(),
             }
             .into())
         } else {
@@ -586,17 +595,14 @@ impl DatasetDirectory {
 
     /// Unmounts the volume file in any case.
     pub(super) fn detach(&self) -> Result<(), VolumeError> {
-        self.image()?.map_or(Ok(()), |image| image.detach())
+        self.volume_file()?
+            .map_or(Ok(()), |volume_file| volume_file.detach())
     }
 }
 
 fn write_size(directory: &Path, bytes: u64) -> io::Result<()> {
-    let next = directory.join("size.next");
-    let mut file = File::create(&next)?;
-    writeln!(file, "{bytes}").and_then(|()| file.sync_all())?;
-    fs::rename(next, directory.join(SIZE)).and_then(|()| sync(directory))
-}
+    /// The umask alone decides, as for the other files of the directory.
+    const MODE: u32 = 0o666;
 
-fn sync(directory: &Path) -> io::Result<()> {
-    File::open(directory)?.sync_all()
+    durable::write(&directory.join(SIZE), MODE, format!("{bytes}\n"))
 }

@@ -13,7 +13,7 @@ const XFS_FROM: u64 = 1024 * MIB;
 /// mkfs.xfs refuses volume files below 300 MiB.
 const XFS_MIN: u64 = 200 * MIB;
 /// Below this size, mkfs.ext4 creates no journal.
-const EXT4_IMAGE_MIN: u64 = 9 * MIB;
+const EXT4_FILE_MIN: u64 = 9 * MIB;
 const BLOCK_BYTES: u64 = 4096;
 /// No disk is larger. It keeps the sums below from overflowing.
 const BYTES_MAX: u64 = 1 << 60;
@@ -33,7 +33,7 @@ pub(super) struct VolumeFileSupport {
     pub(super) has_xfs: bool,
 }
 
-/// The file system of a new `VolumeCopy`, or `None` for a directory. `wanted` is the parameter of its class.
+/// The file system of a new dataset, or `None` for a directory. `wanted` is the parameter of its class.
 pub(super) fn choose(
     wanted: Option<&str>,
     bytes: u64,
@@ -44,7 +44,7 @@ pub(super) fn choose(
         (None, None) if support.has_xfs && bytes >= XFS_FROM => Ok(Some(VolumeFileFormat::Xfs)),
         (Some("xfs"), None) if bytes >= XFS_MIN => Ok(Some(VolumeFileFormat::Xfs)),
         (None | Some("ext4" | "xfs"), None) => Ok(Some(VolumeFileFormat::Ext4)),
-        (Some("ext4" | "xfs"), Some(obstacle)) => Err(DatasetError::NoImages { obstacle }),
+        (Some("ext4" | "xfs"), Some(obstacle)) => Err(DatasetError::NoVolumeFiles { obstacle }),
         (Some(name), _) => Err(DatasetError::UnknownFileSystem {
             name: name.to_owned(),
         }),
@@ -60,7 +60,7 @@ impl VolumeFileFormat {
     }
 
     /// The length of a volume file in which files can take `bytes`.
-    pub(super) fn image_bytes(self, bytes: u64) -> u64 {
+    pub(super) fn file_bytes(self, bytes: u64) -> u64 {
         let bytes = bytes.min(BYTES_MAX);
 
         let length = match self {
@@ -69,7 +69,7 @@ impl VolumeFileFormat {
                 let kept = (bytes / 48).min(16 * MIB);
                 let dropped = (bytes / 24).clamp(MIB, 9 * MIB);
                 let blocks = bytes + journal_bytes(bytes) + kept;
-                (blocks + blocks / 14 + dropped).max(EXT4_IMAGE_MIN)
+                (blocks + blocks / 14 + dropped).max(EXT4_FILE_MIN)
             }
             // About 2 % remain for the files that a backup holds while they change.
             Self::Xfs => bytes + bytes / 32 + 104 * MIB,
@@ -99,7 +99,7 @@ impl VolumeFileFormat {
             Self::Ext4 => {
                 let lazy = "nodiscard,lazy_itable_init=1,lazy_journal_init=1";
                 let journal = journal_bytes(bytes) / MIB;
-                let (group, inodes) = groups(self.image_bytes(bytes) / BLOCK_BYTES);
+                let (group, inodes) = groups(self.file_bytes(bytes) / BLOCK_BYTES);
 
                 // With meta_bg, the number of groups can grow without a limit.
                 let layout =
@@ -195,7 +195,7 @@ mod tests {
     fn ext4_has_an_inode_for_each_block_of_the_volume() {
         for bytes in (0..20).map(|power| (3 * MIB) << power) {
             assert!(
-                groups(VolumeFileFormat::Ext4.image_bytes(bytes) / BLOCK_BYTES).1 > bytes / BLOCK_BYTES,
+                groups(VolumeFileFormat::Ext4.file_bytes(bytes) / BLOCK_BYTES).1 > bytes / BLOCK_BYTES,
                 "{bytes}"
             );
         }
@@ -203,12 +203,12 @@ mod tests {
 
     #[test]
     fn images_are_large_enough_for_mkfs_and_no_size_overflows() {
-        assert_eq!(VolumeFileFormat::Ext4.image_bytes(0), 9 * MIB);
-        assert!(VolumeFileFormat::Xfs.image_bytes(XFS_MIN) >= 300 * MIB);
+        assert_eq!(VolumeFileFormat::Ext4.file_bytes(0), 9 * MIB);
+        assert!(VolumeFileFormat::Xfs.file_bytes(XFS_MIN) >= 300 * MIB);
 
         for format in [VolumeFileFormat::Ext4, VolumeFileFormat::Xfs] {
-            assert!(format.image_bytes(u64::MAX) > BYTES_MAX);
-            assert!(format.image_bytes(sizes_within(10 << 30)) <= 10 << 30);
+            assert!(format.file_bytes(u64::MAX) > BYTES_MAX);
+            assert!(format.file_bytes(sizes_within(10 << 30)) <= 10 << 30);
         }
     }
 }

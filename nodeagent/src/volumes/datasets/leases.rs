@@ -1,4 +1,4 @@
-//! Records each `VolumeCopy` that a `Worker` has open. A lease keeps it from being unmounted, renamed and removed.
+//! Records the datasets that workers have open. A lease keeps one from being unmounted, renamed and removed.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -10,7 +10,7 @@ static LEASES: Mutex<BTreeMap<String, PathBuf>> = Mutex::new(BTreeMap::new());
 /// Ends when it is dropped.
 #[derive(Debug)]
 pub(super) struct DatasetLease {
-    /// Also the name of the `Worker`'s scratch directories. No earlier process has used it.
+    /// Also the name of the worker's scratch directories. No earlier process has used it.
     pub(super) id: String,
 }
 
@@ -26,10 +26,19 @@ impl DatasetLease {
         all.insert(id.clone(), directory.to_owned());
         Self { id }
     }
+
+    /// A lease that is missing in the table would not protect its dataset, and the sweep would remove its scratch directories.
+    fn check(&self) {
+        assert!(exists(&self.id), "the table has each lease until it is dropped");
+    }
 }
 
 impl Drop for DatasetLease {
     fn drop(&mut self) {
+        if cfg!(debug_assertions) && !std::thread::panicking() {
+            self.check();
+        }
+
         leases().remove(&self.id);
     }
 }
@@ -44,4 +53,18 @@ pub(super) fn cover(directory: &Path) -> bool {
 
 fn leases() -> MutexGuard<'static, BTreeMap<String, PathBuf>> {
     LEASES.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    #[should_panic(expected = "the table has each lease")]
+    fn a_lease_that_the_table_has_lost_fails_the_check() {
+        let lease = DatasetLease::take(Path::new("/lost-lease"));
+        leases().remove(&lease.id);
+
+        lease.check();
+    }
 }

@@ -17,7 +17,7 @@ use crate::usage::disk::{FsStats, file_system};
 /// The free space that a store needs to accept writes: 64 MiB for its reserve, 32 MiB more, and some files of its log.
 pub const STORE_BYTES: u64 = 128 * MIB;
 
-/// The most scratch space that a `Worker` gets from what volume files leave free.
+/// The most scratch space that a worker gets from what volume files leave free.
 const SCRATCH_BYTES: u64 = 256 * MIB;
 
 /// The disk with the volumes at one moment.
@@ -79,7 +79,7 @@ impl VolumeDiskSpace {
         self.available.saturating_sub(self.kept())
     }
 
-    /// What one `Worker` may write for a short time. Backups must continue on a disk whose room the volume files have taken.
+    /// What one worker may write for a short time. Backups must continue on a disk whose room the volume files have taken.
     pub fn scratch(self) -> u64 {
         let margin = self.available.saturating_sub(self.threshold.max(STORE_BYTES / 2));
         (self.spare() / 2).max((margin / 4).min(SCRATCH_BYTES))

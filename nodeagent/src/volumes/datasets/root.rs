@@ -1,6 +1,6 @@
 //! The names of the directories with the data of volumes on this node, including deleted data. All functions block.
 //!
-//! A deleted `Dataset` is the directory `.deleted.NAME.OWNER.SECOND` beside the others, and a retired one is
+//! A deleted dataset is the directory `.deleted.NAME.OWNER.SECOND` beside the others, and a retired one is
 //! `.retired.NAME.SECOND`. Each change is therefore one rename, which survives a crash as a whole and needs no new inode on a
 //! full disk.
 
@@ -18,7 +18,7 @@ const DELETED: &str = ".deleted.";
 const RETIRED: &str = ".retired.";
 /// The prefix of a directory whose files are being removed. It never comes back.
 const REMOVED: &str = ".removed.";
-/// The file in a deleted or retired `Dataset` that has its plain name while a `Worker` reads it. It contains the name to go
+/// The file in a deleted or retired dataset that has its plain name while a worker reads it. It contains the name to go
 /// back to.
 const BORROWED: &str = "borrowed";
 
@@ -29,13 +29,13 @@ static RENAMING: Mutex<()> = Mutex::new(());
 #[derive(Clone, Copy)]
 pub(super) struct VolumeRoot<'a>(pub(super) &'a Path);
 
-/// The data of a deleted volume, or a `Dataset` that its volume no longer names. The oldest is the least.
+/// The data of a deleted volume, or a dataset that its volume no longer names. The oldest is the least.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct DeletedVolume {
     /// The second in which it was set aside.
     pub since: i64,
     pub place: Dataset,
-    /// `None` for a retired `Dataset`.
+    /// `None` for a retired dataset.
     pub owner: Option<String>,
 }
 
@@ -90,7 +90,7 @@ impl VolumeRoot<'_> {
         Ok(deleted)
     }
 
-    /// Each `Dataset` that is neither deleted nor retired.
+    /// The datasets that are neither deleted nor retired.
     pub(super) fn places(self) -> io::Result<Vec<Dataset>> {
         let mut places: Vec<Dataset> = self
             .files()?
@@ -143,7 +143,7 @@ impl VolumeRoot<'_> {
         // No user of the host may reach it.
         fs::set_permissions(self.0, Permissions::from_mode(0o700))?;
         fs::set_permissions(path, Permissions::from_mode(0o777))?;
-        self.sync()
+        durable::sync_directory(self.0)
     }
 
     /// Gives a volume its deleted or retired directory back, unless it has one. Returns whether it has one afterwards.
@@ -172,7 +172,7 @@ impl VolumeRoot<'_> {
         self.rename(name, &deleted.file())
     }
 
-    /// Renames the directory of a `Dataset` that its volume no longer names.
+    /// Renames the directory of a dataset that its volume no longer names.
     pub(super) fn retire(self, place: &Dataset, now: i64) -> io::Result<()> {
         let _held = renaming();
 
@@ -187,7 +187,7 @@ impl VolumeRoot<'_> {
         )
     }
 
-    /// Gives a deleted or retired `Dataset` its plain name, under which it can be mounted and is never removed.
+    /// Gives a deleted or retired dataset its plain name, under which it can be mounted and is never removed.
     pub(super) fn borrow(self, kept: &DeletedVolume) -> io::Result<()> {
         assert!(
             kept.place.copy.is_some(),
@@ -204,30 +204,29 @@ impl VolumeRoot<'_> {
         self.rename(&kept.file(), &kept.place.directory())
     }
 
-    /// What a `Dataset` was before [`Self::borrow`], if it is borrowed.
+    /// What a dataset was before [`Self::borrow`], if it is borrowed.
     pub(super) fn borrowed(self, place: &Dataset) -> Option<DeletedVolume> {
         place.copy.as_ref()?;
         let file = fs::read_to_string(self.0.join(place.directory()).join(BORROWED)).ok()?;
         DeletedVolume::parse(&file).filter(|kept| kept.place == *place)
     }
 
-    /// Undoes [`Self::borrow`]. The `Dataset` keeps its owner and its time of expiry.
+    /// Undoes [`Self::borrow`]. The dataset keeps its owner and its time of expiry.
     pub(super) fn give_back(self, kept: &DeletedVolume) -> io::Result<()> {
         let _held = renaming();
         self.rename(&kept.place.directory(), &kept.file())?;
         fs::remove_file(self.0.join(kept.file()).join(BORROWED))
     }
 
-    /// Makes a borrowed `Dataset` an ordinary one, because its volume has come back and a pod gets it.
+    /// Makes a borrowed dataset an ordinary one, because its volume has come back and a pod gets it.
     pub(super) fn end_borrowing(self, place: &Dataset) -> io::Result<()> {
-        let directory = self.0.join(place.directory());
-
-        match self.borrowed(place) {
-            Some(_) => {
-                fs::remove_file(directory.join(BORROWED)).and_then(|()| fs::File::open(directory)?.sync_all())
-            }
-            None => Ok(()),
+        if self.borrowed(place).is_none() {
+            return Ok(());
         }
+
+        let directory = self.0.join(place.directory());
+        fs::remove_file(directory.join(BORROWED))?;
+        durable::sync_directory(&directory)
     }
 
     /// The deleted, retired and borrowed data, the oldest first, each with the present name of its directory.
@@ -260,7 +259,7 @@ impl VolumeRoot<'_> {
         crate::tree::remove(&self.0.join(removed))?;
 
         // Some file systems report the space as free only after a commit.
-        self.sync()
+        durable::sync_directory(self.0)
     }
 
     /// Completes removals that were interrupted.
@@ -290,12 +289,7 @@ impl VolumeRoot<'_> {
     }
 
     pub(super) fn rename(self, from: &str, to: &str) -> io::Result<()> {
-        fs::rename(self.0.join(from), self.0.join(to))?;
-        self.sync()
-    }
-
-    fn sync(self) -> io::Result<()> {
-        fs::File::open(self.0)?.sync_all()
+        durable::rename(&self.0.join(from), &self.0.join(to))
     }
 
     pub(super) fn files(self) -> io::Result<Vec<String>> {

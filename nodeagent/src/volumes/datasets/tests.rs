@@ -1,4 +1,4 @@
-//! Copies in a temporary directory, with real loop devices and file systems.
+//! Datasets in a temporary directory, with real loop devices and file systems.
 
 use std::fs::{self, File};
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
@@ -14,9 +14,9 @@ use super::room::{STORE_BYTES, VolumeDiskSpace};
 use super::volume_file;
 use crate::volumes::{layout, mounts};
 
-/// A copy whose mounts end with the test.
+/// A dataset whose mounts end with the test.
 struct Fixture {
-    copy: DatasetDirectory,
+    dataset: DatasetDirectory,
     folder: tempfile::TempDir,
 }
 
@@ -47,16 +47,16 @@ impl Fixture {
         // Tests on disks of their own get equal inodes. With one name too, each would take the other's loop device for its own.
         let place = Dataset::parse(&format!("pvc-{}_first", std::process::id())).unwrap();
 
-        let copy = DatasetDirectory {
+        let dataset = DatasetDirectory {
             root,
             place,
             pods_dir,
         };
 
-        let fixture = Self { copy, folder };
+        let fixture = Self { dataset, folder };
 
         fixture
-            .copy
+            .dataset
             .build(DatasetSpec {
                 format,
                 is_demanded: true,
@@ -69,36 +69,36 @@ impl Fixture {
     }
 
     fn free_mib(&self) -> u64 {
-        crate::usage::disk::file_system(&self.copy.files())
+        crate::usage::disk::file_system(&self.dataset.files())
             .unwrap()
             .available
             / MIB
     }
 
     fn has_holes(&self) -> bool {
-        self.copy
+        self.dataset
             .extent()
             .is_some_and(|(length, allocated)| allocated < length)
     }
 
     fn sweep(&self) {
-        self.copy.sweep(|| self.copy.is_used_by_pods()).unwrap();
+        self.dataset.sweep(|| self.dataset.is_used_by_pods()).unwrap();
     }
 
     fn devices(&self) -> usize {
         let listed = Command::new("losetup")
             .arg("-j")
-            .arg(self.copy.path().join("image"))
+            .arg(self.dataset.path().join("image"))
             .output()
             .unwrap();
 
         String::from_utf8_lossy(&listed.stdout).lines().count()
     }
 
-    /// Runs a program on the mounted image, and returns whether it has succeeded.
+    /// Runs a program on the mounted volume file, and returns whether it has succeeded.
     fn run(&self, program: &str, arguments: &[&str]) -> bool {
-        assert!(self.copy.is_mounted());
-        let point = self.copy.path().join("mount");
+        assert!(self.dataset.is_mounted());
+        let point = self.dataset.path().join("mount");
 
         Command::new(program)
             .args(arguments)
@@ -110,18 +110,18 @@ impl Fixture {
     }
 
     fn write(&self) {
-        fs::write(self.copy.files().join("file"), "precious").unwrap();
+        fs::write(self.dataset.files().join("file"), "precious").unwrap();
     }
 
     fn read(&self) -> String {
-        fs::read_to_string(self.copy.files().join("file")).unwrap()
+        fs::read_to_string(self.dataset.files().join("file")).unwrap()
     }
 }
 
 impl Drop for Fixture {
     fn drop(&mut self) {
-        volume_file::thaw(&self.copy.path());
-        let _ = self.copy.detach();
+        volume_file::thaw(&self.dataset.path());
+        let _ = self.dataset.detach();
         let _ = mounts::unmount_below(self.folder.path());
     }
 }
@@ -141,19 +141,19 @@ fn an_image_holds_its_size_and_little_more_and_grows() {
         one.write();
         let fits = |mib: u64| (mib..=mib + mib / 12 + 4).contains(&one.free_mib());
         assert!(fits(mib), "{format:?} of {mib} MiB has {}", one.free_mib());
-        assert_eq!(one.copy.length_for(mib * MIB).unwrap(), None);
+        assert_eq!(one.dataset.length_for(mib * MIB).unwrap(), None);
 
         let larger = mib + 300;
 
-        one.copy
-            .allocate(one.copy.length_for(larger * MIB).unwrap().unwrap())
+        one.dataset
+            .allocate(one.dataset.length_for(larger * MIB).unwrap().unwrap())
             .unwrap();
 
-        one.copy.grow(larger * MIB).unwrap();
+        one.dataset.grow(larger * MIB).unwrap();
         assert!(fits(larger), "{format:?} of {larger} MiB has {}", one.free_mib());
 
         assert_eq!(
-            (one.copy.size(), one.read(), one.has_holes()),
+            (one.dataset.size(), one.read(), one.has_holes()),
             (larger * MIB, "precious".into(), false)
         );
     }
@@ -167,51 +167,51 @@ fn an_image_grows_without_its_mount_while_another_program_looks_at_its_device() 
 
     one.write();
 
-    one.copy
-        .allocate(one.copy.length_for(40 * MIB).unwrap().unwrap())
+    one.dataset
+        .allocate(one.dataset.length_for(40 * MIB).unwrap().unwrap())
         .unwrap();
 
     let mut list = Command::new("losetup");
 
     list.args(["--noheadings", "--raw", "--output=NAME", "-j"])
-        .arg(one.copy.path().join("image"));
+        .arg(one.dataset.path().join("image"));
 
     let device = File::open(String::from_utf8(list.output().unwrap().stdout).unwrap().trim()).unwrap();
 
-    let image = volume_file::DatasetVolumeFile::of(&one.copy.path())
+    let volume_file = volume_file::DatasetVolumeFile::of(&one.dataset.path())
         .unwrap()
         .unwrap();
 
-    assert!(image.unmount().unwrap());
+    assert!(volume_file.unmount().unwrap());
 
     let probe = std::thread::spawn(move || {
         std::thread::sleep(std::time::Duration::from_millis(200));
         drop(device);
     });
 
-    assert!(image.grow_unmounted().unwrap());
+    assert!(volume_file.grow_unmounted().unwrap());
     probe.join().unwrap();
-    image.mount().unwrap();
-    drop(image);
+    volume_file.mount().unwrap();
+    drop(volume_file);
     assert_eq!((one.read(), one.free_mib() >= 40), ("precious".into(), true));
 }
 
-/// The outer image is the disk of a host: it has xfs, and its device gets sectors of 4 KiB.
+/// The outer volume file is the disk of a host: it has xfs, and its device gets sectors of 4 KiB.
 #[test]
 fn an_image_fills_most_of_a_host_with_xfs_and_large_sectors_and_has_direct_io() {
     let Some(host) = Fixture::new(Some(VolumeFileFormat::Xfs), 400, DatasetStage::Served) else {
         return;
     };
 
-    host.copy.detach().unwrap();
+    host.dataset.detach().unwrap();
     let mut attach = Command::new("losetup");
 
     attach
         .args(["--find", "--show", "--sector-size=4096"])
-        .arg(host.copy.path().join("image"));
+        .arg(host.dataset.path().join("image"));
 
     let disk = String::from_utf8(attach.output().unwrap().stdout).unwrap();
-    let mounted = host.copy.mount();
+    let mounted = host.dataset.mount();
 
     assert!(
         Command::new("losetup")
@@ -223,28 +223,28 @@ fn an_image_fills_most_of_a_host_with_xfs_and_large_sectors_and_has_direct_io() 
 
     mounted.unwrap();
 
-    let folder = tempfile::tempdir_in(host.copy.files()).unwrap();
+    let folder = tempfile::tempdir_in(host.dataset.files()).unwrap();
     let one = Fixture::within(folder, Some(VolumeFileFormat::Ext4), 250, DatasetStage::Served).unwrap();
     one.write();
 
-    one.copy
-        .allocate(one.copy.length_for(330 * MIB).unwrap().unwrap())
+    one.dataset
+        .allocate(one.dataset.length_for(330 * MIB).unwrap().unwrap())
         .unwrap();
 
-    one.copy.grow(330 * MIB).unwrap();
+    one.dataset.grow(330 * MIB).unwrap();
     assert!(one.run("fstrim", &[]) && one.has_holes());
-    one.copy.allocate(0).unwrap();
+    one.dataset.allocate(0).unwrap();
     assert_eq!((one.read(), one.has_holes()), ("precious".into(), false));
 
-    let before = one.copy.extent();
-    assert!(one.copy.allocate(600 * MIB).is_err());
-    assert_eq!(one.copy.extent(), before);
+    let before = one.dataset.extent();
+    assert!(one.dataset.allocate(600 * MIB).is_err());
+    assert_eq!(one.dataset.extent(), before);
     assert!(host.free_mib() > 20, "a failure has left {} MiB", host.free_mib());
 
     let mut list = Command::new("losetup");
 
     list.args(["--noheadings", "--raw", "--output=DIO,AUTOCLEAR", "-j"])
-        .arg(one.copy.path().join("image"));
+        .arg(one.dataset.path().join("image"));
 
     assert_eq!(
         String::from_utf8(list.output().unwrap().stdout).unwrap().trim(),
@@ -261,7 +261,7 @@ fn fill_up(one: &Fixture) -> Vec<u64> {
         .enumerate()
         .for_each(|(number, bytes)| allocate(one, &number.to_string(), *bytes).unwrap());
 
-    let last = File::create(one.copy.files().join("last")).unwrap();
+    let last = File::create(one.dataset.files().join("last")).unwrap();
     let mut length = 0;
 
     for step in [16 * MIB, MIB, 4096] {
@@ -275,7 +275,7 @@ fn fill_up(one: &Fixture) -> Vec<u64> {
 }
 
 fn allocate(one: &Fixture, name: &str, bytes: u64) -> std::io::Result<()> {
-    let file = File::create(one.copy.files().join(name))?;
+    let file = File::create(one.dataset.files().join(name))?;
 
     Ok(rustix::fs::fallocate(
         &file,
@@ -301,10 +301,10 @@ fn the_files_of_a_full_image_fit_into_a_new_one_that_gives_pods_no_more_room() {
             continue;
         };
 
-        if let Some(length) = full.copy.length_for(mib * MIB).unwrap() {
-            full.copy
+        if let Some(length) = full.dataset.length_for(mib * MIB).unwrap() {
+            full.dataset
                 .allocate(length)
-                .and_then(|()| full.copy.grow(mib * MIB))
+                .and_then(|()| full.dataset.grow(mib * MIB))
                 .unwrap();
         }
 
@@ -332,9 +332,9 @@ fn the_files_of_a_full_image_fit_into_a_new_one_that_gives_pods_no_more_room() {
                 allocate(&filled, &number.to_string(), *bytes).expect(&case);
             }
 
-            filled.copy.complete().unwrap();
+            filled.dataset.complete().unwrap();
 
-            File::create(filled.copy.files().join((sizes.len() - 1).to_string()))
+            File::create(filled.dataset.files().join((sizes.len() - 1).to_string()))
                 .unwrap()
                 .sync_all()
                 .unwrap();
@@ -352,7 +352,7 @@ fn a_deleted_image_keeps_only_its_files_and_is_allocated_again_when_it_returns()
 
     one.write();
     assert!(!one.has_holes());
-    let device = one.copy.files().metadata().unwrap().dev();
+    let device = one.dataset.files().metadata().unwrap().dev();
 
     let limit = format!(
         "/sys/dev/block/7:{}/queue/discard_max_bytes",
@@ -362,24 +362,27 @@ fn a_deleted_image_keeps_only_its_files_and_is_allocated_again_when_it_returns()
     let has_discards = fs::read_to_string(limit).unwrap().trim() != "0";
 
     let volume = json!({"spec": {"claimRef": {"uid": "a"}}});
-    one.copy.set_aside(&volume, 5).unwrap();
+    one.dataset.set_aside(&volume, 5).unwrap();
 
     let deleted = one
-        .copy
+        .dataset
         .root
-        .join(format!(".deleted.{}.a.5", one.copy.place.directory()));
+        .join(format!(".deleted.{}.a.5", one.dataset.place.directory()));
 
     assert_eq!(volume_file::extent(&deleted).unwrap().1 < 20 * MIB, has_discards);
     assert!(!deleted.join("mount").exists());
 
     assert!(
-        one.copy
+        one.dataset
             .root()
-            .take_back(&one.copy.place.directory(), &volume)
+            .take_back(&one.dataset.place.directory(), &volume)
             .unwrap()
     );
 
-    one.copy.allocate(0).and_then(|()| one.copy.mount()).unwrap();
+    one.dataset
+        .allocate(0)
+        .and_then(|()| one.dataset.mount())
+        .unwrap();
     assert_eq!((one.read(), one.has_holes()), ("precious".into(), false));
 }
 
@@ -391,15 +394,15 @@ fn a_copy_that_is_set_aside_again_keeps_the_time_of_its_last_change() {
         };
 
         one.write();
-        let written = one.copy.files().metadata().unwrap().ctime();
+        let written = one.dataset.files().metadata().unwrap().ctime();
 
         let [first, second] = [5, 9].map(|now| {
-            one.copy
+            one.dataset
                 .set_aside(&json!({"spec": {"claimRef": {"uid": "a"}}}), now)
                 .unwrap();
 
-            let kept = &one.copy.root().deleted().unwrap()[0];
-            super::changed::read(&one.copy.root.join(kept.file()), kept)
+            let kept = &one.dataset.root().deleted().unwrap()[0];
+            super::changed::read(&one.dataset.root.join(kept.file()), kept)
         });
 
         assert!(first.as_second() >= written);
@@ -413,9 +416,9 @@ fn an_image_that_is_still_open_elsewhere_gets_no_second_device() {
         return;
     };
 
-    let held = File::create(one.copy.files().join("file")).unwrap();
-    one.copy.detach().unwrap();
-    one.copy.mount().unwrap();
+    let held = File::create(one.dataset.files().join("file")).unwrap();
+    one.dataset.detach().unwrap();
+    one.dataset.mount().unwrap();
     held.write_all_at(b"later", 0).unwrap();
     assert_eq!((one.devices(), one.read()), (1, "later".into()));
 }
@@ -426,8 +429,8 @@ fn a_damaged_or_missing_image_is_an_error_and_no_empty_directory() {
         return;
     };
 
-    one.copy.detach().unwrap();
-    let path = one.copy.path().join("image");
+    one.dataset.detach().unwrap();
+    let path = one.dataset.path().join("image");
 
     File::options()
         .write(true)
@@ -436,10 +439,10 @@ fn a_damaged_or_missing_image_is_an_error_and_no_empty_directory() {
         .write_all_at(&[0; 8192], 0)
         .unwrap();
 
-    assert!(one.copy.mount().is_err());
+    assert!(one.dataset.mount().is_err());
     fs::remove_file(path).unwrap();
-    assert!(one.copy.mount().is_err());
-    assert!(!one.copy.files().exists());
+    assert!(one.dataset.mount().is_err());
+    assert!(!one.dataset.files().exists());
 }
 
 #[test]
@@ -448,76 +451,80 @@ fn an_image_stays_mounted_while_a_pod_or_a_worker_has_it() {
         return;
     };
 
-    let point = one.copy.pods_dir.join("v");
-    rustix::mount::mount_bind(one.copy.files(), &point).unwrap();
+    let point = one.dataset.pods_dir.join("v");
+    rustix::mount::mount_bind(one.dataset.files(), &point).unwrap();
     one.sweep();
-    assert!(one.copy.is_mounted() && one.copy.retire(1).is_err());
+    assert!(one.dataset.is_mounted() && one.dataset.retire(1).is_err());
     mounts::detach(&point).unwrap();
 
-    let opened = one.copy.lease(0).unwrap();
+    let opened = one.dataset.lease(0).unwrap();
     one.sweep();
-    assert!(one.copy.is_mounted() && one.copy.retire(1).is_err());
-    assert!(one.copy.set_aside(&json!({}), 1).is_err());
+    assert!(one.dataset.is_mounted() && one.dataset.retire(1).is_err());
+    assert!(one.dataset.set_aside(&json!({}), 1).is_err());
     drop(opened);
-    one.copy.retire(1).unwrap();
+    one.dataset.retire(1).unwrap();
 
     assert!(!volume_file::is_mounted(
-        &one.copy
+        &one.dataset
             .root
-            .join(format!(".retired.{}.1", one.copy.place.directory()))
+            .join(format!(".retired.{}.1", one.dataset.place.directory()))
     ));
 
-    assert_eq!(one.copy.root().deleted().unwrap()[0].owner, None);
+    assert_eq!(one.dataset.root().deleted().unwrap()[0].owner, None);
 }
 
 #[test]
 fn only_a_copy_that_no_pod_has_had_is_removed() {
     let filled = || {
         let one = Fixture::new(None, 1, DatasetStage::Incomplete).unwrap();
-        let opened = one.copy.lease(0).unwrap();
+        let opened = one.dataset.lease(0).unwrap();
         one.write();
         one.sweep();
-        assert_eq!(one.copy.stage().unwrap(), DatasetStage::Incomplete);
-        assert!(one.copy.discard().is_err() && opened.host_scratch.is_dir());
+        assert_eq!(one.dataset.stage().unwrap(), DatasetStage::Incomplete);
+        assert!(one.dataset.discard().is_err() && opened.host_scratch.is_dir());
         one
     };
 
     let is_empty = |path: &Path| path.read_dir().unwrap().next().is_none();
     let abandoned = filled();
     abandoned.sweep();
-    assert!(is_empty(&abandoned.copy.root));
+    assert!(is_empty(&abandoned.dataset.root));
 
     let unwanted = filled();
-    unwanted.copy.complete().unwrap();
+    unwanted.dataset.complete().unwrap();
     unwanted.sweep();
-    assert_eq!(unwanted.copy.stage().unwrap(), DatasetStage::Unserved);
-    unwanted.copy.discard().unwrap();
-    assert!(is_empty(&unwanted.copy.root));
+    assert_eq!(unwanted.dataset.stage().unwrap(), DatasetStage::Unserved);
+    unwanted.dataset.discard().unwrap();
+    assert!(is_empty(&unwanted.dataset.root));
 
     let served = filled();
-    served.copy.complete().and_then(|()| served.copy.serve()).unwrap();
-    assert!(served.copy.discard().is_err());
+    served
+        .dataset
+        .complete()
+        .and_then(|()| served.dataset.serve())
+        .unwrap();
+    assert!(served.dataset.discard().is_err());
     assert_eq!(served.read(), "precious");
 }
 
 #[test]
 fn the_files_of_a_pod_in_an_old_directory_are_never_taken_for_markers() {
     let mut one = Fixture::new(None, 1, DatasetStage::Served).unwrap();
-    one.copy.place.copy = None;
-    fs::create_dir(one.copy.path()).unwrap();
+    one.dataset.place.copy = None;
+    fs::create_dir(one.dataset.path()).unwrap();
 
     ["incomplete", "unserved", "image"]
         .iter()
-        .for_each(|name| fs::write(one.copy.path().join(name), "").unwrap());
+        .for_each(|name| fs::write(one.dataset.path().join(name), "").unwrap());
 
     one.sweep();
 
     assert_eq!(
-        (one.copy.stage().unwrap(), one.copy.extent()),
+        (one.dataset.stage().unwrap(), one.dataset.extent()),
         (DatasetStage::Served, None)
     );
 
-    assert!(one.copy.mount().is_ok() && one.copy.discard().is_err());
+    assert!(one.dataset.mount().is_ok() && one.dataset.discard().is_err());
 }
 
 #[test]
@@ -537,30 +544,30 @@ fn a_failed_file_system_is_mounted_anew_when_its_last_pod_has_gone() {
             continue;
         };
 
-        let point = one.copy.pods_dir.join("v");
-        let is_broken = || volume_file::is_broken(&one.copy.path()).unwrap();
+        let point = one.dataset.pods_dir.join("v");
+        let is_broken = || volume_file::is_broken(&one.dataset.path()).unwrap();
         one.write();
 
-        File::open(one.copy.files().join("file"))
+        File::open(one.dataset.files().join("file"))
             .unwrap()
             .sync_all()
             .unwrap();
 
-        one.copy.unmount_if_broken().unwrap();
-        rustix::mount::mount_bind(one.copy.files(), &point).unwrap();
+        one.dataset.unmount_if_broken().unwrap();
+        rustix::mount::mount_bind(one.dataset.files(), &point).unwrap();
         assert!(!is_broken() && one.run(program, &arguments));
         one.sweep();
-        one.copy.unmount_if_broken().unwrap();
+        one.dataset.unmount_if_broken().unwrap();
 
         assert!(
-            is_broken() && one.copy.is_mounted() && one.copy.is_used_by_pods().unwrap(),
+            is_broken() && one.dataset.is_mounted() && one.dataset.is_used_by_pods().unwrap(),
             "{format:?}"
         );
 
         layout::pods_with(
-            &one.copy.pods_dir.join("pods"),
-            &one.copy.place,
-            &one.copy.files(),
+            &one.dataset.pods_dir.join("pods"),
+            &one.dataset.place,
+            &one.dataset.files(),
         )
         .unwrap();
 
@@ -569,11 +576,11 @@ fn a_failed_file_system_is_mounted_anew_when_its_last_pod_has_gone() {
         if by_sweep {
             one.sweep()
         } else {
-            one.copy.unmount_if_broken().unwrap()
+            one.dataset.unmount_if_broken().unwrap()
         }
 
-        assert!(!one.copy.path().join("mount").try_exists().unwrap());
-        one.copy.mount().unwrap();
+        assert!(!one.dataset.path().join("mount").try_exists().unwrap());
+        one.dataset.mount().unwrap();
         assert_eq!((one.read(), is_broken()), ("precious".into(), false));
         one.write();
     }
@@ -585,8 +592,8 @@ fn nothing_waits_for_an_image_that_the_hook_of_a_backup_has_frozen() {
         return;
     };
 
-    let ended = one.copy.lease(0).unwrap();
-    let running = one.copy.lease(0).unwrap();
+    let ended = one.dataset.lease(0).unwrap();
+    let running = one.dataset.lease(0).unwrap();
     let scratch = ended.scratch.clone().unwrap();
     assert!(one.run("fsfreeze", &["-f"]));
 
@@ -601,15 +608,15 @@ fn nothing_waits_for_an_image_that_the_hook_of_a_backup_has_frozen() {
         });
 
         let waited = is_done.recv_timeout(std::time::Duration::from_mins(1));
-        volume_file::thaw(&one.copy.path());
+        volume_file::thaw(&one.dataset.path());
         assert!(!one.run("fsfreeze", &["-u"]), "it was still frozen");
         waited.unwrap();
     });
 
     assert!(scratch.exists());
     drop(running);
-    one.copy.sweep(|| Ok(true)).unwrap();
-    assert!(!scratch.exists() && one.copy.is_mounted());
+    one.dataset.sweep(|| Ok(true)).unwrap();
+    assert!(!scratch.exists() && one.dataset.is_mounted());
 }
 
 #[tokio::test(start_paused = true)]

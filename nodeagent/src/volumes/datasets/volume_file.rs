@@ -1,4 +1,4 @@
-//! The volume file of a `VolumeCopy`: a fully allocated file with a file system, which is mounted through a loop device. All
+//! The volume file of a dataset: a fully allocated file with a file system, which is mounted through a loop device. All
 //! functions block.
 //!
 //! The mount point exists only while the volume file is mounted, so a volume file that cannot be mounted never appears as an
@@ -28,15 +28,15 @@ pub(super) use crate::volumes::freezing::MOUNT;
 use crate::volumes::program::ProgramError;
 use crate::volumes::{VolumeError, disk, freezing, mounts};
 
-/// The name of the volume file in the directory of a `VolumeCopy`.
-pub(super) const IMAGE: &str = "image";
+/// The name of the volume file in the directory of a dataset.
+pub(super) const VOLUME_FILE: &str = "image";
 /// The types of file systems that cannot allocate space in advance: ZFS, FUSE, 9p, NFS and SMB.
 const WITHOUT_ALLOCATION: [u32; 5] = [0x2fc1_2fc1, 0x6573_5546, 0x0102_1997, 0x6969, 0xfe53_4d42];
 /// How often, and with which pause, an unmounted volume file is checked for its loop device.
 const RELEASE_CHECKS: usize = 40;
 const RELEASE_PAUSE: Duration = Duration::from_millis(50);
 
-/// The volume file in the directory of a `VolumeCopy`, which no other program of an agent works on.
+/// The volume file in the directory of a dataset, which no other program of an agent works on.
 pub(super) struct DatasetVolumeFile {
     file: PathBuf,
     point: PathBuf,
@@ -81,7 +81,7 @@ fn is_installed(program: &str) -> bool {
 
 /// The length of the volume file in a directory, and how much of it is allocated. `None` if the directory has no volume file.
 pub(super) fn extent(directory: &Path) -> Option<(u64, u64)> {
-    let file = directory.join(IMAGE).metadata().ok()?;
+    let file = directory.join(VOLUME_FILE).metadata().ok()?;
     Some((file.len(), (file.blocks() * 512).min(file.len())))
 }
 
@@ -128,7 +128,7 @@ pub(super) fn thaw(directory: &Path) {
 
 /// The file system of the volume file in a directory.
 pub(super) fn format(directory: &Path) -> Result<VolumeFileFormat, VolumeError> {
-    let path = directory.join(IMAGE);
+    let path = directory.join(VOLUME_FILE);
     let mut magic = [0; 4];
 
     File::open(&path)
@@ -146,7 +146,7 @@ impl DatasetVolumeFile {
     /// `None` if the directory has no volume file.
     pub(super) fn of(directory: &Path) -> Result<Option<Self>, VolumeError> {
         let exists = directory
-            .join(IMAGE)
+            .join(VOLUME_FILE)
             .try_exists()
             .map_err(VolumeError::io("read", directory))?;
 
@@ -160,7 +160,7 @@ impl DatasetVolumeFile {
             .map_err(VolumeError::io("lock", directory))?;
 
         Ok(Self {
-            file: directory.join(IMAGE),
+            file: directory.join(VOLUME_FILE),
             point: directory.join(MOUNT),
             lock,
         })
@@ -168,30 +168,30 @@ impl DatasetVolumeFile {
 
     /// Creates, formats and mounts a volume file for files of `bytes`.
     pub(super) fn create(directory: &Path, format: VolumeFileFormat, bytes: u64) -> Result<(), VolumeError> {
-        let image = Self::locked(directory)?;
-        let length = format.image_bytes(bytes);
+        let volume_file = Self::locked(directory)?;
+        let length = format.file_bytes(bytes);
 
         let file = File::options()
             .write(true)
             .create_new(true)
             .mode(0o600)
-            .open(&image.file);
+            .open(&volume_file.file);
 
-        let file = file.map_err(VolumeError::io("create", &image.file))?;
+        let file = file.map_err(VolumeError::io("create", &volume_file.file))?;
 
         // btrfs would need a new block for each write. Other file systems refuse or ignore the flag.
         let _ = rustix::fs::ioctl_getflags(&file)
             .and_then(|flags| rustix::fs::ioctl_setflags(&file, flags | IFlags::NOCOW));
 
-        image.allocate(length)?;
+        volume_file.allocate(length)?;
         let (program, arguments) = format.mkfs(bytes);
 
-        image
-            .run(program, &arguments, &[image.file.as_ref()])
+        volume_file
+            .run(program, &arguments, &[volume_file.file.as_ref()])
             .map_err(DatasetError::from)?;
 
-        image.allocate(length)?;
-        image.mount_on_new_device(format)
+        volume_file.allocate(length)?;
+        volume_file.mount_on_new_device(format)
     }
 
     /// Gives the volume file at least this length, and fills its holes. A failure leaves the length as it was.
@@ -248,7 +248,7 @@ impl DatasetVolumeFile {
 
     fn mount_on_new_device(&self, format: VolumeFileFormat) -> Result<(), VolumeError> {
         let cannot_mount = |error| DatasetError::Mount {
-            image: self.file.clone(),
+            volume_file: self.file.clone(),
             error,
         };
 
@@ -286,7 +286,7 @@ impl DatasetVolumeFile {
             let _ = fs::remove_dir(&self.point);
 
             return Err(DatasetError::Mount {
-                image: self.file.clone(),
+                volume_file: self.file.clone(),
                 error,
             }
             .into());
@@ -415,7 +415,7 @@ impl DatasetVolumeFile {
             rustix::fs::minor(file.dev())
         );
 
-        let name = Path::new(self.directory().file_name().unwrap_or_default()).join(IMAGE);
+        let name = Path::new(self.directory().file_name().unwrap_or_default()).join(VOLUME_FILE);
         Ok(find_device(&table, file.ino(), &disk, &name)?)
     }
 
@@ -540,8 +540,9 @@ mod tests {
     fn a_device_is_reused_only_if_it_certainly_has_the_image() {
         let table = "/dev/loop0 7 254:0\\x20\\x20 /v/pvc-a_first/image\n/dev/loop1 8 \\x20\\x200:51 /v/pvc-b_first/image\n";
 
-        let find =
-            |inode, disk, name: &str| find_device(table, inode, disk, &Path::new(name).join(IMAGE)).ok();
+        let find = |inode, disk, name: &str| {
+            find_device(table, inode, disk, &Path::new(name).join(VOLUME_FILE)).ok()
+        };
 
         assert_eq!(find(7, "254:0", "renamed"), Some(Some("/dev/loop0".into())));
         assert_eq!(find(8, "0:51", "pvc-b_first"), Some(Some("/dev/loop1".into())));

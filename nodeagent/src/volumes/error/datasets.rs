@@ -4,13 +4,13 @@ use std::path::PathBuf;
 
 use crate::volumes::program::ProgramError;
 
-/// The reason why a `VolumeCopy` cannot be created, mounted, enlarged or removed.
+/// The reason why a dataset cannot be created, mounted, enlarged or removed.
 #[derive(Debug, thiserror::Error)]
 pub enum DatasetError {
     #[error(transparent)]
     Program(#[from] ProgramError),
-    #[error("{copy:?} is not a valid name for the data of a volume")]
-    InvalidName { copy: String },
+    #[error("{dataset:?} is not a valid name for the data of a volume")]
+    InvalidName { dataset: String },
     #[error("its data is no longer on this node; put the directory {path} back, or {advice}")]
     Missing { path: PathBuf, advice: String },
     #[error("{0}")]
@@ -20,7 +20,7 @@ pub enum DatasetError {
     #[error(
         "the class demands a volume file, but the node cannot mount one because {obstacle}; see `kontiki check`"
     )]
-    NoImages { obstacle: &'static str },
+    NoVolumeFiles { obstacle: &'static str },
     #[error("the file system of the node's disk cannot allocate space in advance; use the fsType directory")]
     NoAllocation,
     #[error(
@@ -30,9 +30,12 @@ pub enum DatasetError {
     )]
     NoRoom { needed: u64, available: u64, kept: u64 },
     #[error(
-        "cannot mount {image}: {error}; repair it with e2fsck or xfs_repair, or restore it with `kontiki restore --volumes`"
+        "cannot mount {volume_file}: {error}; repair it with e2fsck or xfs_repair, or restore it with `kontiki restore --volumes`"
     )]
-    Mount { image: PathBuf, error: ProgramError },
+    Mount {
+        volume_file: PathBuf,
+        error: ProgramError,
+    },
     #[error("the volume file is still attached to {device}; end the processes that use it")]
     Attached { device: String },
     #[error(
@@ -42,10 +45,10 @@ pub enum DatasetError {
     GrowsLater(ProgramError),
     #[error("it is enlarged as soon as the pods that are terminating have released it")]
     AwaitsPods,
-    #[error("the volume data {copy} is in use on the node")]
-    InUse { copy: String },
-    #[error("the volume data {copy} is kept because pods may have written to it")]
-    Served { copy: String },
-    #[error("the volume data {copy} is complete, and its volume may name it")]
-    Complete { copy: String },
+    #[error("the volume data {dataset} is in use on the node")]
+    InUse { dataset: String },
+    #[error("the volume data {dataset} is kept because pods may have written to it")]
+    Served { dataset: String },
+    #[error("the volume data {dataset} is complete, and its volume may name it")]
+    Complete { dataset: String },
 }

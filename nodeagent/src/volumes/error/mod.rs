@@ -54,7 +54,7 @@ pub enum VolumeError {
     #[error("cannot list the pods of the node: {}", failure::message(.0))]
     ListPods(Box<kube::Error>),
     #[error(transparent)]
-    Copy(#[from] DatasetError),
+    Dataset(#[from] DatasetError),
     #[error(transparent)]
     Csi(#[from] CsiError),
     #[error(transparent)]

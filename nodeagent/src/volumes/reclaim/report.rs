@@ -28,9 +28,9 @@ const SETTINGS_EVERY: Duration = Duration::from_mins(1);
 
 #[derive(Default)]
 pub(super) struct VolumeDiskReporter {
-    /// The space of each deleted `Dataset`, which does not change.
+    /// The space of each deleted dataset, which does not change.
     deleted: BTreeMap<DeletedVolume, u64>,
-    /// Each `Dataset` that no volume named at the last check, and whether that was so at the check before.
+    /// Each dataset that no volume named at the last check, and whether that was so at the check before.
     strays: BTreeMap<Dataset, bool>,
     checked: Option<Instant>,
     /// Whether the cluster has no sized volumes, and when that was read.
@@ -115,9 +115,9 @@ impl VolumeDiskReporter {
             ..datasets::space(gauge.read(), &all, loose)
         };
 
-        let of_images = all.iter().filter_map(|copy| Some(copy.image?.size)).sum();
+        let of_volume_files = all.iter().filter_map(|dataset| Some(dataset.image?.size)).sum();
 
-        if reported.is_none_or(|reported| differs(reported, space, of_images)) {
+        if reported.is_none_or(|reported| differs(reported, space, of_volume_files)) {
             changes.insert(SPACE, json!(space).to_string().into());
         }
 
@@ -125,13 +125,13 @@ impl VolumeDiskReporter {
             .iter()
             .filter_map(|(place, one)| Some((place, one.used.bytes, one.size?)));
 
-        let uses = all.iter().filter_map(use_of_image).chain(of_directories);
+        let uses = all.iter().filter_map(use_of_volume_file).chain(of_directories);
         let oversized = oversized(annotation(OVERSIZED).unwrap_or(""), uses);
         let strays = self.strays(shared, &all, annotation(STRAY).unwrap_or("")).await;
 
         let full = all
             .iter()
-            .filter_map(|copy| full(annotation(FULL).unwrap_or(""), copy))
+            .filter_map(|dataset| full(annotation(FULL).unwrap_or(""), dataset))
             .collect();
 
         for (key, items) in [(OVERSIZED, oversized), (STRAY, strays), (FULL, full)] {
@@ -179,7 +179,7 @@ impl VolumeDiskReporter {
         Ok(self.deleted.values().sum())
     }
 
-    /// Each `Dataset` that no volume has named at two checks in a row, or at one if the Node lists it already.
+    /// Each dataset that no volume has named at two checks in a row, or at one if the Node lists it already.
     async fn strays(
         &mut self,
         shared: &AgentContext,
@@ -187,7 +187,7 @@ impl VolumeDiskReporter {
         reported: &str,
     ) -> BTreeSet<String> {
         self.strays
-            .retain(|place, _| all.iter().any(|copy| copy.place == *place));
+            .retain(|place, _| all.iter().any(|dataset| dataset.place == *place));
 
         let pause = if self.strays.values().all(|is_confirmed| *is_confirmed) {
             STRAYS_EVERY
@@ -198,7 +198,7 @@ impl VolumeDiskReporter {
         if self.checked.is_none_or(|at| at.elapsed() >= pause) {
             self.checked = Some(Instant::now());
 
-            for ListedDataset { place, .. } in all.iter().filter(|copy| copy.is_complete) {
+            for ListedDataset { place, .. } in all.iter().filter(|dataset| dataset.is_complete) {
                 let Ok(volume) = deleted::volume(shared, &place.volume).await else {
                     continue;
                 };
@@ -221,8 +221,8 @@ impl VolumeDiskReporter {
 }
 
 /// Whether the room beside the volume files has changed by more than 5 %.
-fn differs(reported: VolumeSpace, present: VolumeSpace, of_images: u64) -> bool {
-    let free = reported.bytes.max(present.bytes).saturating_sub(of_images);
+fn differs(reported: VolumeSpace, present: VolumeSpace, of_volume_files: u64) -> bool {
+    let free = reported.bytes.max(present.bytes).saturating_sub(of_volume_files);
 
     reported
         != VolumeSpace {
@@ -233,27 +233,28 @@ fn differs(reported: VolumeSpace, present: VolumeSpace, of_images: u64) -> bool 
 }
 
 /// The used part of the size of a mounted volume file, and the size.
-fn use_of_image(copy: &ListedDataset) -> Option<(&Dataset, u64, u64)> {
-    let size = copy.image?.size;
-    let disk = file_system(&Path::new(ROOT).join(copy.place.files()))?;
+fn use_of_volume_file(dataset: &ListedDataset) -> Option<(&Dataset, u64, u64)> {
+    let size = dataset.image?.size;
+    let disk = file_system(&Path::new(ROOT).join(dataset.place.files()))?;
 
     let used =
         (u128::from(size) * u128::from(disk.used)).checked_div(u128::from(disk.used + disk.available))?;
 
-    copy.is_complete
-        .then_some((&copy.place, u64::try_from(used).ok()?, size))
+    dataset
+        .is_complete
+        .then_some((&dataset.place, u64::try_from(used).ok()?, size))
 }
 
-/// The item of [`FULL`] for a `Dataset`. A volume file that is not mounted stays as it was, until it is enlarged.
-fn full(reported: &str, copy: &ListedDataset) -> Option<String> {
-    let name = copy.place.volume.as_str();
-    let size = copy.image.filter(|_| copy.is_complete)?.size;
+/// The item of [`FULL`] for a dataset. A volume file that is not mounted stays as it was, until it is enlarged.
+fn full(reported: &str, dataset: &ListedDataset) -> Option<String> {
+    let name = dataset.place.volume.as_str();
+    let size = dataset.image.filter(|_| dataset.is_complete)?.size;
 
     let before = reported
         .split(',')
         .find(|item| item.split_once('=').is_some_and(|(own, _)| own == name));
 
-    match file_system(&Path::new(ROOT).join(copy.place.files())) {
+    match file_system(&Path::new(ROOT).join(dataset.place.files())) {
         Some(disk) => shortage(disk, before.is_some()).map(|what| format!("{name}={what}:{size}")),
         None => before
             .filter(|item| item.ends_with(&format!(":{size}")))
@@ -297,7 +298,7 @@ fn oversized<'a>(reported: &str, uses: impl Iterator<Item = (&'a Dataset, u64, u
         })
     };
 
-    // A stray `Dataset` has the name of its volume too.
+    // A stray dataset has the name of its volume too.
     let items: BTreeMap<String, u64> = uses.filter_map(item).collect();
 
     items
