@@ -1,39 +1,29 @@
 //! Files that only their owner can read and that are always replaced as a whole.
 
-use std::fs::{self, DirBuilder, File, OpenOptions};
-use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::fs::{self, DirBuilder};
+use std::io;
+use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
-/// Writes a file with mode 0600. A reader sees either the old or the new content, even after a power failure: the
-/// content is written to a temporary file, which is synced and renamed, and then the directory is synced.
+/// Writes a file with mode 0600, and creates its directory with mode 0700. A reader sees either the old or the new content, even
+/// after a power failure.
 pub fn write(path: &Path, content: &[u8]) -> io::Result<()> {
-    let directory = path
-        .parent()
-        .filter(|parent| !parent.as_os_str().is_empty())
-        .unwrap_or(Path::new("."));
-
+    let directory = durable::directory_of(path);
     DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
-    let mut temporary = path.as_os_str().to_owned();
-    temporary.push(".new");
-    let temporary = Path::new(&temporary);
 
-    // A file left over from a crash may have another mode.
-    match fs::remove_file(temporary) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => {}
+    remove_leftover(path)?;
+    durable::write(path, durable::PRIVATE, content)
+}
+
+/// Earlier releases wrote to `NAME.new` first, so a crash may have left a key under that name.
+fn remove_leftover(path: &Path) -> io::Result<()> {
+    let mut leftover = path.as_os_str().to_owned();
+    leftover.push(".new");
+
+    match fs::remove_file(leftover) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed,
     }
-
-    let mut file = OpenOptions::new()
-        .write(true)
-        .create_new(true)
-        .mode(0o600)
-        .open(temporary)?;
-
-    file.write_all(content)?;
-    file.sync_all()?;
-    fs::rename(temporary, path)?;
-    File::open(directory)?.sync_all()
 }
 
 /// Reads a file. Returns `None` if it does not exist.
@@ -68,5 +58,16 @@ mod tests {
         );
 
         assert_eq!(read(&directory.path().join("none")).expect("read"), None);
+    }
+
+    #[test]
+    fn a_write_removes_the_temporary_file_of_an_earlier_release() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let leftover = directory.path().join("key.new");
+        fs::write(&leftover, "an old key").expect("written");
+
+        write(&directory.path().join("key"), b"one").expect("written");
+
+        assert!(!leftover.exists());
     }
 }
