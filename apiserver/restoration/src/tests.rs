@@ -1,5 +1,5 @@
 //! The rules, one table at a time. An object is written as `RESOURCE/NAME UID`, and lives in the namespace `shop` unless it has no
-//! namespace. A plan is shown as in a report: `+` returns, `~` changes, `-` is deleted, `x` is collected, `=` stays, `!` warns.
+//! namespace. A plan is shown with one line for each decision and each warning.
 
 mod definitions;
 mod identities;
@@ -17,6 +17,8 @@ use super::*;
 type Stored = (Key, Value);
 
 const NOW: &str = "2026-01-01T12:00:00Z";
+/// Selects all objects that have a namespace.
+const EVERYTHING: &str = "everything";
 
 fn key(name: &str) -> Key {
     let (short, name) = name.split_once('/').expect("RESOURCE/NAME");
@@ -112,14 +114,14 @@ struct Outcome {
     written: BTreeMap<Key, Value>,
 }
 
-/// Brings back one object, or with `*` all objects that have a namespace.
-fn run(way: RestoreMode, selection: &str, then: &[Stored], now: &[Stored]) -> Outcome {
-    let named = (selection != "*").then(|| key(selection));
+/// Brings back one object, or [`EVERYTHING`].
+fn run(mode: RestoreMode, selection: &str, then: &[Stored], now: &[Stored]) -> Outcome {
+    let named = (selection != EVERYTHING).then(|| key(selection));
     let count = Cell::new(0);
 
     let all = then
         .iter()
-        .chain(now.iter().filter(|_| way == RestoreMode::Restore))
+        .chain(now.iter().filter(|_| mode == RestoreMode::Restore))
         .map(|(key, _)| key.clone());
 
     let is_selected = |key: &Key| {
@@ -133,7 +135,7 @@ fn run(way: RestoreMode, selection: &str, then: &[Stored], now: &[Stored]) -> Ou
     let now = view(now);
 
     let planned = plan(RestorationRequest {
-        way,
+        way: mode,
         now: StateAtRevision {
             view: &now,
             open: &open,
@@ -148,7 +150,7 @@ fn run(way: RestoreMode, selection: &str, then: &[Stored], now: &[Stored]) -> Ou
         time: NOW.parse().expect("a time"),
         node_ports: (30_000, 30_100),
         new_uid: &|| format!("new-{}", count.replace(count.get() + 1)),
-        may_list: &|_, namespace| way == RestoreMode::Restore || namespace == "shop",
+        may_list: &|_, namespace| mode == RestoreMode::Restore || namespace == "shop",
     });
 
     match planned {
@@ -174,27 +176,31 @@ impl Outcome {
         let mut written = BTreeMap::new();
 
         for (key, decision) in plan.decisions {
-            let sign = match decision {
+            let verb = match decision {
                 ObjectDecision::Write(object) => {
                     written.insert(
                         key.clone(),
                         object.or_else(|| open(&then.entry(&key)?.object)).unwrap(),
                     );
 
-                    if now.entry(&key).is_some() { '~' } else { '+' }
+                    if now.entry(&key).is_some() {
+                        "updates"
+                    } else {
+                        "creates"
+                    }
                 }
-                ObjectDecision::Delete => '-',
-                ObjectDecision::Collect => 'x',
-                ObjectDecision::Keep => '=',
+                ObjectDecision::Delete => "deletes",
+                ObjectDecision::Collect => "collects",
+                ObjectDecision::Keep => "keeps",
             };
 
-            lines.push(format!("{sign} {}", short(&key)));
+            lines.push(format!("{verb} {}", short(&key)));
         }
 
         lines.extend(
             plan.warnings
                 .iter()
-                .map(|warning| format!("! {} {}", short(&warning.key), warning.text)),
+                .map(|warning| format!("warning: {} {}", short(&warning.key), warning.text)),
         );
 
         Self {

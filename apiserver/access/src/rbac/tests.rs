@@ -9,14 +9,14 @@ use crate::chain::AuthorizerChain;
 use crate::escalation::{check_binding, check_role};
 use crate::node::NodeRelations;
 
-/// Parses `verbs groups resources names`, each separated by commas, where `-` is the core group or no names, or `verbs
-/// /path,…`.
+/// Parses `VERBS GROUPS RESOURCES NAMES` or `VERBS PATHS`. Commas separate the items of each list. `core` is the core group,
+/// and a rule with `any-name` lists no names.
 fn rule(text: &str) -> PolicyRule {
     let words: Vec<Vec<String>> = text
         .split(' ')
         .map(|word| {
             word.split(',')
-                .filter(|part| *part != "-")
+                .filter(|part| !matches!(*part, "core" | "any-name"))
                 .map(str::to_owned)
                 .collect()
         })
@@ -51,7 +51,7 @@ fn request(text: &str) -> RequestAttributes {
         return RequestAttributes::path(verb, path);
     }
 
-    let group = if words[1] == "-" { "" } else { words[1] };
+    let group = if words[1] == "core" { "" } else { words[1] };
     let (resource, sub) = words[2].split_once('/').unwrap_or((words[2], ""));
 
     RequestAttributes::resource(words[0], group, resource)
@@ -65,24 +65,24 @@ fn rules_match_the_same_requests_as_in_upstream() {
         assert_eq!(rule(text).allows(&request(asked)), want, "{text} | {asked}");
     };
 
-    check("get,list - pods -", "get - pods a", true);
-    check("get,list - pods -", "watch - pods", false);
-    check("get - pods -", "get apps pods a", false);
-    check("* * * -", "delete apps deployments/scale d", true);
-    check("get - pods -", "get - pods/log a", false);
-    check("get - pods/log -", "get - pods/log a", true);
-    check("get - pods/* -", "get - pods/log a", false);
-    check("get * */scale -", "get apps deployments/scale d", true);
-    check("get * */scale -", "get apps deployments d", false);
-    check("update - configmaps a,b", "update - configmaps b", true);
-    check("update - configmaps a,b", "update - configmaps c", false);
-    check("list - configmaps a", "list - configmaps", false);
+    check("get,list core pods any-name", "get core pods a", true);
+    check("get,list core pods any-name", "watch core pods", false);
+    check("get core pods any-name", "get apps pods a", false);
+    check("* * * any-name", "delete apps deployments/scale d", true);
+    check("get core pods any-name", "get core pods/log a", false);
+    check("get core pods/log any-name", "get core pods/log a", true);
+    check("get core pods/* any-name", "get core pods/log a", false);
+    check("get * */scale any-name", "get apps deployments/scale d", true);
+    check("get * */scale any-name", "get apps deployments d", false);
+    check("update core configmaps a,b", "update core configmaps b", true);
+    check("update core configmaps a,b", "update core configmaps c", false);
+    check("list core configmaps a", "list core configmaps", false);
     check("get /healthz,/livez/*", "get /livez/ping", true);
     check("get /healthz,/livez/*", "get /livez", false);
     check("get /healthz", "post /healthz", false);
     check("get *", "get /anything", true);
-    check("* * * -", "get /api", false);
-    check("* *", "get - pods a", false);
+    check("* * * any-name", "get /api", false);
+    check("* *", "get core pods a", false);
 }
 
 fn role(kind: &str, namespace: &str, name: &str, rules: &[&str]) -> Tree {
@@ -119,8 +119,8 @@ fn cluster() -> RbacIndex {
             "",
             "editor",
             &[
-                "get,list,create,update,patch,delete rbac.authorization.k8s.io roles,rolebindings,clusterroles,clusterrolebindings -",
-                "get,list - pods -",
+                "get,list,create,update,patch,delete rbac.authorization.k8s.io roles,rolebindings,clusterroles,clusterrolebindings any-name",
+                "get,list core pods any-name",
             ],
         ),
         binding(
@@ -135,7 +135,7 @@ fn cluster() -> RbacIndex {
             "ClusterRole",
             "",
             "escalator",
-            &["escalate,bind rbac.authorization.k8s.io clusterroles,roles -"],
+            &["escalate,bind rbac.authorization.k8s.io clusterroles,roles any-name"],
         ),
         binding(
             "ClusterRoleBinding",
@@ -149,7 +149,7 @@ fn cluster() -> RbacIndex {
             "Role",
             "ns",
             "r",
-            &["get,list - pods,pods/log -", "update - configmaps a"],
+            &["get,list core pods,pods/log any-name", "update core configmaps a"],
         ),
         binding(
             "RoleBinding",
@@ -187,7 +187,7 @@ fn the_reason_contains_the_binding_the_role_and_the_subject() {
     let allow = |reason: &str| (true, format!("RBAC: allowed by {reason}"));
     let none = |reason: &str| (false, reason.to_owned());
     let user = |name: &str| UserInfo::authenticated(name, &[]);
-    let pods = || request("list - pods").in_namespace("ns");
+    let pods = || request("list core pods").in_namespace("ns");
 
     check(
         user("alice"),
@@ -197,7 +197,7 @@ fn the_reason_contains_the_binding_the_role_and_the_subject() {
 
     check(
         user("alice"),
-        request("list - pods"),
+        request("list core pods"),
         allow(r#"ClusterRoleBinding "editor" of ClusterRole "editor" to User "alice""#),
     );
 
@@ -208,7 +208,7 @@ fn the_reason_contains_the_binding_the_role_and_the_subject() {
     );
 
     check(user("dave"), pods().in_namespace("other"), none(""));
-    check(user("dave"), request("list - pods"), none(""));
+    check(user("dave"), request("list core pods"), none(""));
 
     check(
         UserInfo::service_account("ns", "default", "1"),
@@ -260,7 +260,7 @@ fn changes_of_an_index_do_not_affect_its_clones() {
     let mut index = cluster();
     let pinned = index.clone();
     let dave = UserInfo::authenticated("dave", &[]);
-    let pods = request("list - pods").in_namespace("ns");
+    let pods = request("list core pods").in_namespace("ns");
     let allowed = |index: &RbacIndex, user: &UserInfo| authorize(index, user, &pods).is_allowed();
     assert!(allowed(&index, &dave));
 
@@ -287,14 +287,14 @@ fn changes_of_an_index_do_not_affect_its_clones() {
         "the other binding remains"
     );
 
-    index.upsert(&role("Role", "ns", "r", &["get - pods -"]));
+    index.upsert(&role("Role", "ns", "r", &["get core pods any-name"]));
 
     assert!(
         !allowed(&index, &UserInfo::authenticated("erin", &[])),
         "the role no longer allows list"
     );
 
-    index.upsert(&role("Role", "ns", "r", &["list - pods -"]));
+    index.upsert(&role("Role", "ns", "r", &["list core pods any-name"]));
     index.remove(&json!({"kind": "RoleBinding", "metadata": {"namespace": "ns", "name": "dave"}}));
 
     assert!(
@@ -314,7 +314,7 @@ fn messages_of_refusals_are_those_of_upstream() {
     };
 
     check(
-        request("get - pods/log p").in_namespace("ns"),
+        request("get core pods/log p").in_namespace("ns"),
         "",
         r#"pods "p" is forbidden: User "carol" cannot get resource "pods/log" in API group "" in the namespace "ns""#,
     );
@@ -353,7 +353,7 @@ fn users_cannot_write_roles_with_permissions_they_do_not_have() {
             "Role",
             "ns",
             "esc",
-            &["get,list,watch - pods -", "get - secrets -"],
+            &["get,list,watch core pods any-name", "get core secrets any-name"],
         ),
         &format!(
             "roles.rbac.authorization.k8s.io \"esc\" is forbidden: {alice}\n\
@@ -362,7 +362,7 @@ fn users_cannot_write_roles_with_permissions_they_do_not_have() {
         ),
     );
 
-    check("alice", role("Role", "ns", "ok", &["get - pods -"]), "");
+    check("alice", role("Role", "ns", "ok", &["get core pods any-name"]), "");
 
     check(
         "alice",
@@ -370,7 +370,7 @@ fn users_cannot_write_roles_with_permissions_they_do_not_have() {
             "Role",
             "ns",
             "r",
-            &["get,list - pods,pods/log -", "update - configmaps a"],
+            &["get,list core pods,pods/log any-name", "update core configmaps a"],
         ),
         &format!(
             "roles.rbac.authorization.k8s.io \"r\" is forbidden: {alice}\n\
@@ -390,7 +390,7 @@ fn users_cannot_write_roles_with_permissions_they_do_not_have() {
 
     check(
         "alice",
-        role("ClusterRole", "", "esc", &["* * * -"]),
+        role("ClusterRole", "", "esc", &["* * * any-name"]),
         &format!(
             "clusterroles.rbac.authorization.k8s.io \"esc\" is forbidden: {alice}\n\
          {{APIGroups:[\"*\"], Resources:[\"*\"], Verbs:[\"*\"]}}"
@@ -406,7 +406,7 @@ fn users_cannot_write_roles_with_permissions_they_do_not_have() {
         "clusterroles.rbac.authorization.k8s.io \"esc\" is forbidden: must have cluster-admin privileges to use the aggregationRule",
     );
 
-    let strong = role("Role", "ns", "r", &["get - secrets -"]);
+    let strong = role("Role", "ns", "r", &["get core secrets any-name"]);
     let mut owned = strong.clone();
     owned["metadata"]["finalizers"] = json!(["x"]);
     let user = UserInfo::authenticated("alice", &[]);
@@ -424,11 +424,20 @@ fn users_cannot_write_roles_with_permissions_they_do_not_have() {
         "labels are checked even if the rules are unchanged"
     );
 
-    check("bob", role("Role", "ns", "escalated", &["* - secrets -"]), "");
+    check(
+        "bob",
+        role("Role", "ns", "escalated", &["* core secrets any-name"]),
+        "",
+    );
     let root = UserInfo::authenticated("root", &[crate::groups::MASTERS]);
 
     assert_eq!(
-        check_role(&chain, &root, &role("ClusterRole", "", "x", &["* * * -"]), None),
+        check_role(
+            &chain,
+            &root,
+            &role("ClusterRole", "", "x", &["* * * any-name"]),
+            None
+        ),
         Ok(())
     );
 }

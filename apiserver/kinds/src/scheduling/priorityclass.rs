@@ -169,7 +169,7 @@ fn reserved(obj: &Value) -> Option<FieldError> {
 mod tests {
     use super::*;
 
-    fn check(name: &str, value: i64, default: bool, text: &str) {
+    fn check(name: &str, value: i64, default: bool, endings: &[&str]) {
         let class = json!({"metadata": {"name": name}, "value": value, "globalDefault": default});
 
         let errors: Vec<String> = PriorityClassStrategy
@@ -178,44 +178,43 @@ mod tests {
             .map(|error| error.detail.clone())
             .collect();
 
-        let texts: Vec<&str> = text.split('|').filter(|text| !text.is_empty()).collect();
-        assert_eq!(errors.len(), texts.len(), "{errors:?}");
+        assert_eq!(errors.len(), endings.len(), "{errors:?}");
 
         assert!(
             errors
                 .iter()
-                .zip(texts)
-                .all(|(error, text)| error.ends_with(text)),
+                .zip(endings)
+                .all(|(error, ending)| error.ends_with(*ending)),
             "{errors:?}"
         );
     }
 
     #[test]
     fn names_and_values_of_system_classes_are_reserved() {
-        check("a", VALUE_MAX, true, "");
-        check("a", VALUE_MAX + 1, false, "is 1000000000");
-        check("a", -5, false, "");
-        check("system-node-critical", 2_000_001_000, false, "");
+        check("a", VALUE_MAX, true, &[]);
+        check("a", VALUE_MAX + 1, false, &["is 1000000000"]);
+        check("a", -5, false, &[]);
+        check("system-node-critical", 2_000_001_000, false, &[]);
 
         check(
             "system-node-critical",
             1,
             false,
-            "error: value of system-node-critical PriorityClass must be 2000001000",
+            &["error: value of system-node-critical PriorityClass must be 2000001000"],
         );
 
         check(
             "system-node-critical",
             2_000_001_000,
             true,
-            "error: globalDefault of system-node-critical PriorityClass must be false",
+            &["error: globalDefault of system-node-critical PriorityClass must be false"],
         );
 
         check(
             "system-x",
             1,
             false,
-            "error: system-x is not a known system priority class",
+            &["error: system-x is not a known system priority class"],
         );
     }
 }

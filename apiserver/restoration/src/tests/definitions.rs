@@ -3,13 +3,13 @@
 use super::*;
 
 const DEFINITION: &str = "customresourcedefinitions/widgets.example.com";
-const WAYS: [RestoreMode; 2] = [RestoreMode::Restore, RestoreMode::Undelete];
+const MODES: [RestoreMode; 2] = [RestoreMode::Restore, RestoreMode::Undelete];
 
-/// The first version is that of the storage, and one that ends with `-` is not served. Widgets have `spec.size`, up to 9.
+/// The first version is that of the storage. Widgets have `spec.size`, up to 9.
 fn definition(versions: &str, stored: &str) -> Stored {
     let spec = json!({"type": "object", "properties": {"size": {"type": "integer", "maximum": 9}}});
     let schema = json!({"openAPIV3Schema": {"type": "object", "properties": {"spec": spec}}});
-    let version = |(at, name): (usize, &str)| json!({"name": name.trim_end_matches('-'), "served": !name.ends_with('-'), "storage": at == 0, "schema": schema});
+    let version = |(at, name): (usize, &str)| json!({"name": name, "served": true, "storage": at == 0, "schema": schema});
     let names = json!({"kind": "Widget", "plural": "widgets"});
 
     let spec = json!({
@@ -26,6 +26,12 @@ fn definition(versions: &str, stored: &str) -> Stored {
         &format!("{DEFINITION} d"),
         json!({"metadata": {"generation": 2}, "spec": spec, "status": status}),
     )
+}
+
+/// Makes a definition stop serving its second version.
+fn second_version_unserved((key, mut tree): Stored) -> Stored {
+    tree["spec"]["versions"][1]["served"] = json!(false);
+    (key, tree)
 }
 
 fn with((key, mut tree): Stored, path: &str, value: &str) -> Stored {
@@ -46,34 +52,35 @@ fn old() -> [Stored; 2] {
 
 #[test]
 fn a_version_that_is_gone_is_converted_in_every_way() {
-    let converted = "! widgets/w is converted from v0 to v1";
+    let converted = "warning: widgets/w is converted from v0 to v1";
 
-    for way in WAYS {
-        for now in [definition("v1", "v1"), definition("v1 v0-", "v1")] {
-            run(way, "*", &old(), &[now]).is(&["+ widgets/w", converted]).has(
-                "widgets/w",
-                "/apiVersion",
-                json!("example.com/v1"),
-            );
+    for mode in MODES {
+        for now in [
+            definition("v1", "v1"),
+            second_version_unserved(definition("v1 v0", "v1")),
+        ] {
+            run(mode, EVERYTHING, &old(), &[now])
+                .is(&["creates widgets/w", converted])
+                .has("widgets/w", "/apiVersion", json!("example.com/v1"));
         }
 
-        run(way, "*", &old(), &[definition("v1 v0", "v0 v1")]).is(&["+ widgets/w"]);
+        run(mode, EVERYTHING, &old(), &[definition("v1 v0", "v0 v1")]).is(&["creates widgets/w"]);
     }
 
-    for way in [RestoreMode::Restore, RestoreMode::Revert] {
+    for mode in [RestoreMode::Restore, RestoreMode::Revert] {
         run(
-            way,
+            mode,
             "widgets/w",
             &old(),
             &[definition("v1", "v1"), widget("v1", json!({"size": 2}))],
         )
-        .is(&["~ widgets/w", converted])
+        .is(&["updates widgets/w", converted])
         .has("widgets/w", "/spec/size", json!(1));
     }
 
     run(
         RestoreMode::Restore,
-        "*",
+        EVERYTHING,
         &old(),
         &[definition("v1", "v1"), widget("v1", json!({"size": 1}))],
     )
@@ -89,7 +96,7 @@ fn a_version_that_is_gone_is_converted_in_every_way() {
         &source,
         &source,
     )
-    .is(&["~ widgets/w", converted]);
+    .is(&["updates widgets/w", converted]);
 }
 
 #[test]
@@ -116,11 +123,11 @@ fn an_object_that_its_definition_cannot_take_is_left_out_or_refused() {
         ),
     ];
 
-    for way in WAYS {
+    for mode in MODES {
         for (now, why) in &cases {
-            run(way, "*", &old(), now).is(&[&format!("! widgets/w is left out…{why}")]);
+            run(mode, EVERYTHING, &old(), now).is(&[&format!("warning: widgets/w is left out…{why}")]);
 
-            run(way, "widgets/w", &old(), now)
+            run(mode, "widgets/w", &old(), now)
                 .is(&[&format!("refused: widgets.example.com/w cannot come back…{why}")]);
         }
 
@@ -128,27 +135,35 @@ fn an_object_that_its_definition_cannot_take_is_left_out_or_refused() {
             (json!({"colour": "red"}), "lacks the fields spec.colour"),
             (json!({"size": 10}), "refuses it"),
         ] {
-            run(way, "*", &[widget("v0", spec)], std::slice::from_ref(&now))
-                .is(&[&format!("! widgets/w is left out…{why}")]);
+            run(
+                mode,
+                EVERYTHING,
+                &[widget("v0", spec)],
+                std::slice::from_ref(&now),
+            )
+            .is(&[&format!("warning: widgets/w is left out…{why}")]);
         }
 
         run(
-            way,
-            "*",
+            mode,
+            EVERYTHING,
             &[widget("v1", json!({"size": 1, "colour": "red"}))],
             std::slice::from_ref(&now),
         )
-        .is(&["+ widgets/w", "! widgets/w loses the fields spec.colour"]);
+        .is(&[
+            "creates widgets/w",
+            "warning: widgets/w loses the fields spec.colour",
+        ]);
     }
 
     // An unchanged definition has kept the object although its schema refuses it.
     run(
         RestoreMode::Restore,
-        "*",
+        EVERYTHING,
         &[now.clone(), widget("v1", json!({"size": 10}))],
         &[now],
     )
-    .is(&["+ widgets/w"]);
+    .is(&["creates widgets/w"]);
 }
 
 #[test]
@@ -161,9 +176,9 @@ fn a_restore_stores_no_version_that_an_administrator_may_remove() {
         )]
     };
 
-    run(RestoreMode::Restore, "*", &old(), &webhook("v0 v1")).is(&["+ widgets/w"]);
-    run(RestoreMode::Restore, "*", &old(), &webhook("v1")).is(&["! widgets/w is left out"]);
-    run(RestoreMode::Undelete, "*", &old(), &webhook("v1")).is(&["+ widgets/w"]);
+    run(RestoreMode::Restore, EVERYTHING, &old(), &webhook("v0 v1")).is(&["creates widgets/w"]);
+    run(RestoreMode::Restore, EVERYTHING, &old(), &webhook("v1")).is(&["warning: widgets/w is left out"]);
+    run(RestoreMode::Undelete, EVERYTHING, &old(), &webhook("v1")).is(&["creates widgets/w"]);
 }
 
 #[test]
@@ -179,8 +194,8 @@ fn a_definition_keeps_the_versions_of_present_objects() {
     )
     .is(&[refusal]);
 
-    for way in WAYS {
-        run(way, DEFINITION, &old(), std::slice::from_ref(&present)).is(&[refusal]);
+    for mode in MODES {
+        run(mode, DEFINITION, &old(), std::slice::from_ref(&present)).is(&[refusal]);
     }
 
     run(
@@ -196,7 +211,7 @@ fn a_definition_keeps_the_versions_of_present_objects() {
 fn the_garbage_collector_leaves_what_comes_back() {
     let then = [owned(plain("configmaps/c c"), "example.com/v0 Widget w w")];
     let owner = widget("v1", json!({}));
-    let lost = "! configmaps/c comes back without its owners…Widget w";
+    let lost = "warning: configmaps/c comes back without its owners…Widget w";
 
     let gone = [
         vec![],
@@ -211,20 +226,23 @@ fn the_garbage_collector_leaves_what_comes_back() {
         ],
     ];
 
-    for way in WAYS {
+    for mode in MODES {
         for now in &gone {
-            run(way, "configmaps/c", &then, now)
-                .is(&["+ configmaps/c", lost])
+            run(mode, "configmaps/c", &then, now)
+                .is(&["creates configmaps/c", lost])
                 .has("configmaps/c", "/metadata/ownerReferences", Value::Null);
         }
 
         run(
-            way,
+            mode,
             "configmaps/c",
             &then,
             &[definition("v1", "v1"), owner.clone()],
         )
-        .is(&["+ configmaps/c", "! configmaps/c has the controller Widget w"])
+        .is(&[
+            "creates configmaps/c",
+            "warning: configmaps/c has the controller Widget w",
+        ])
         .has(
             "configmaps/c",
             "/metadata/ownerReferences/0/apiVersion",
@@ -246,9 +264,9 @@ fn the_garbage_collector_leaves_what_comes_back() {
         &source,
     )
     .is(&[
-        "~ secrets/s",
-        "! pods/p is deleted by the garbage collector",
-        "! secrets/s comes back without its owners",
+        "updates secrets/s",
+        "warning: pods/p is deleted by the garbage collector",
+        "warning: secrets/s comes back without its owners",
     ]);
 }
 
@@ -268,14 +286,14 @@ fn the_dependents_of_a_replaced_owner_are_rescued_or_announced() {
         of("pods/db-0 p", "b"),
     ];
 
-    for selection in ["*", "statefulsets/db"] {
+    for selection in [EVERYTHING, "statefulsets/db"] {
         run(RestoreMode::Restore, selection, &then, &now)
             .is(&[
-                "x persistentvolumeclaims/new",
-                "~ persistentvolumeclaims/old",
-                "x pods/db-0",
-                "~ statefulsets/db",
-                "! persistentvolumeclaims/new is deleted by the garbage collector",
+                "collects persistentvolumeclaims/new",
+                "updates persistentvolumeclaims/old",
+                "collects pods/db-0",
+                "updates statefulsets/db",
+                "warning: persistentvolumeclaims/new is deleted by the garbage collector",
             ])
             .has(
                 "persistentvolumeclaims/old",
@@ -309,25 +327,32 @@ fn an_assigned_address_is_replaced_and_a_chosen_one_is_left_to_the_user() {
     ];
 
     let lines = [
-        "+ services/web",
-        "! services/web gets another address",
-        "! services/web gets another node port",
+        "creates services/web",
+        "warning: services/web gets another address",
+        "warning: services/web gets another node port",
     ];
 
     for then in [
         service("services/web w", "10.0.0.5", 30_005, "type"),
         service("services/web w", "10.1.0.5", 31_000, "nodePort"),
     ] {
-        run(RestoreMode::Restore, "*", std::slice::from_ref(&then), &now)
-            .is(&lines)
-            .has("services/web", "/spec/clusterIPs", json!(["10.0.0.254"]))
-            .has("services/web", "/spec/ports/0/nodePort", json!(30_100));
+        run(
+            RestoreMode::Restore,
+            EVERYTHING,
+            std::slice::from_ref(&then),
+            &now,
+        )
+        .is(&lines)
+        .has("services/web", "/spec/clusterIPs", json!(["10.0.0.254"]))
+        .has("services/web", "/spec/ports/0/nodePort", json!(30_100));
 
-        run(RestoreMode::Undelete, "*", &[then], &now).is(&lines).has(
-            "services/web",
-            "/spec",
-            json!({"type": "NodePort", "ports": [{"port": 80}]}),
-        );
+        run(RestoreMode::Undelete, EVERYTHING, &[then], &now)
+            .is(&lines)
+            .has(
+                "services/web",
+                "/spec",
+                json!({"type": "NodePort", "ports": [{"port": 80}]}),
+            );
     }
 
     let repeated = [
@@ -338,26 +363,26 @@ fn an_assigned_address_is_replaced_and_a_chosen_one_is_left_to_the_user() {
 
     run(
         RestoreMode::Restore,
-        "*",
+        EVERYTHING,
         &[service("services/web w", "10.0.0.5", 30_005, "type")],
         &repeated,
     )
     .is(&[
-        "! services/web keeps its present address",
-        "! services/web keeps its present node port 30100",
+        "warning: services/web keeps its present address",
+        "warning: services/web keeps its present node port 30100",
     ]);
 
     let chosen = [service("services/web w", "10.0.0.6", 30_005, "nodePort")];
 
-    run(RestoreMode::Restore, "*", &chosen, &now)
+    run(RestoreMode::Restore, EVERYTHING, &chosen, &now)
         .is(&["refused: services/web had the node port 30005, which services/other/rival has now"]);
 
-    run(RestoreMode::Undelete, "*", &chosen, &now)
+    run(RestoreMode::Undelete, EVERYTHING, &chosen, &now)
         .is(&["refused: services/web had the node port 30005, which another Service has now"]);
 
     run(
         RestoreMode::Restore,
-        "*",
+        EVERYTHING,
         &[service("services/web w", "10.0.0.5", 30_006, "clusterIP")],
         &now,
     )
@@ -382,20 +407,23 @@ fn a_running_service_keeps_the_address_of_its_load_balancer() {
     };
 
     let then = [balanced("services/web w")];
-    run(RestoreMode::Restore, "*", &then, &[]).is(&["+ services/web"]);
+    run(RestoreMode::Restore, EVERYTHING, &then, &[]).is(&["creates services/web"]);
 
-    run(RestoreMode::Undelete, "*", &then, &[]).is(&[
-        "+ services/web",
-        "! services/web may get another load balancer address than",
+    run(RestoreMode::Undelete, EVERYTHING, &then, &[]).is(&[
+        "creates services/web",
+        "warning: services/web may get another load balancer address than",
     ]);
 
     run(
         RestoreMode::Restore,
-        "*",
+        EVERYTHING,
         &then,
         &[moved(balanced("services/rival r"), "other")],
     )
-    .is(&["+ services/web", "! services/web …another Service uses 192.0.2.1"])
+    .is(&[
+        "creates services/web",
+        "warning: services/web …another Service uses 192.0.2.1",
+    ])
     .has("services/web", "/status/loadBalancer", json!({}));
 }
 
@@ -408,16 +436,16 @@ fn a_class_does_not_become_a_second_default() {
         )
     };
 
-    for way in WAYS {
+    for mode in MODES {
         run(
-            way,
+            mode,
             "storageclasses/a",
             &[class("storageclasses/a a")],
             &[class("storageclasses/b b")],
         )
         .is(&[
-            "+ storageclasses/a",
-            "! storageclasses/a is no longer the default",
+            "creates storageclasses/a",
+            "warning: storageclasses/a is no longer the default",
         ])
         .has("storageclasses/a", "/metadata/annotations", Value::Null);
     }

@@ -20,21 +20,25 @@ fn the_token_of_a_secret_stays_revoked() {
     let name = "secrets/robot";
     let then = [account.clone(), token("s", "a", "leaked")];
 
-    for way in [RestoreMode::Restore, RestoreMode::Undelete] {
-        let outcome = run(way, name, &then, std::slice::from_ref(&account))
-            .is(&["+ secrets/robot", "! secrets/robot gets a new token"]);
+    for mode in [RestoreMode::Restore, RestoreMode::Undelete] {
+        let outcome = run(mode, name, &then, std::slice::from_ref(&account))
+            .is(&["creates secrets/robot", "warning: secrets/robot gets a new token"]);
 
         let outcome = outcome.has(name, "/data", Value::Null);
         assert!(outcome.written[&key(name)]["metadata"]["annotations"]["kontiki.local/token-id"].is_string());
-        run(way, name, &then, &[]).is(&["refused: …a token of serviceaccounts/robot, which is gone"]);
+        run(mode, name, &then, &[]).is(&["refused: …a token of serviceaccounts/robot, which is gone"]);
     }
 
     let now = [plain("serviceaccounts/robot b"), token("t", "b", "fresh")];
-    let kept = "! secrets/robot keeps its present token";
-    run(RestoreMode::Restore, "*", &then, &now).is(&[kept]);
+    let kept = "warning: secrets/robot keeps its present token";
+    run(RestoreMode::Restore, EVERYTHING, &then, &now).is(&[kept]);
 
     run(RestoreMode::Revert, name, &then, &now)
-        .is(&["~ secrets/robot", "! secrets/robot gets the content", kept])
+        .is(&[
+            "updates secrets/robot",
+            "warning: secrets/robot gets the content",
+            kept,
+        ])
         .has(name, "/data/token", json!("fresh"));
 }
 
@@ -49,13 +53,13 @@ fn what_a_token_can_be_bound_to_gets_a_new_uid() {
         owned(plain("configmaps/c c"), "v1 ServiceAccount a a"),
     ];
 
-    run(RestoreMode::Restore, "*", &then, &namespace)
+    run(RestoreMode::Restore, EVERYTHING, &then, &namespace)
         .is(&[
-            "+ configmaps/c",
-            "+ pods/p",
-            "+ secrets/s",
-            "+ serviceaccounts/a",
-            "! serviceaccounts/a gets a new uid",
+            "creates configmaps/c",
+            "creates pods/p",
+            "creates secrets/s",
+            "creates serviceaccounts/a",
+            "warning: serviceaccounts/a gets a new uid",
         ])
         .has("pods/p", "/metadata/uid", json!("new-0"))
         .has("secrets/s", "/metadata/uid", json!("new-1"))
@@ -63,10 +67,10 @@ fn what_a_token_can_be_bound_to_gets_a_new_uid() {
         .has("configmaps/c", "/metadata/uid", json!("c"))
         .has("configmaps/c", "/metadata/ownerReferences/0/uid", json!("new-2"));
 
-    run(RestoreMode::Restore, "*", &then, &[]).has("secrets/s", "/metadata/uid", json!("s"));
+    run(RestoreMode::Restore, EVERYTHING, &then, &[]).has("secrets/s", "/metadata/uid", json!("s"));
 
     run(RestoreMode::Restore, "nodes/n", &[plain("nodes/n n")], &[])
-        .is(&["+ nodes/n", "! nodes/n …may join again"])
+        .is(&["creates nodes/n", "warning: nodes/n …may join again"])
         .has("nodes/n", "/metadata/uid", json!("new-0"));
 }
 
@@ -90,20 +94,20 @@ fn join_tokens_and_records_of_the_servers_do_not_go_back() {
 
     run(
         RestoreMode::Restore,
-        "*",
+        EVERYTHING,
         &then,
         &[keys("new"), system("secrets/kontiki-invitation-b i", json!({}))],
     )
     .is(&[
-        "= configmaps/kontiki-signing-keys",
-        "= secrets/kontiki-invitation-b",
-        "! leases/kontiki-token-a is left out",
-        "! secrets/bootstrap-token-a is left out…kontiki token create",
+        "keeps configmaps/kontiki-signing-keys",
+        "keeps secrets/kontiki-invitation-b",
+        "warning: leases/kontiki-token-a is left out",
+        "warning: secrets/bootstrap-token-a is left out…kontiki token create",
     ]);
 
-    for way in [RestoreMode::Restore, RestoreMode::Undelete] {
+    for mode in [RestoreMode::Restore, RestoreMode::Undelete] {
         run(
-            way,
+            mode,
             "certificatesigningrequests/c",
             &[plain("certificatesigningrequests/c c")],
             &[],
@@ -137,18 +141,29 @@ fn permissions_that_return_and_restrictions_that_go_are_announced() {
     let narrow = [binding(&["ann"]), role(&["get"])];
 
     let gains = [
-        "! rolebindings/b grants the Role r to User bob again",
-        "! roles/r grants get,delete on secrets again",
+        "warning: rolebindings/b grants the Role r to User bob again",
+        "warning: roles/r grants get,delete on secrets again",
     ];
 
-    run(RestoreMode::Restore, "*", &wide, &narrow).is(&["~ rolebindings/b", "~ roles/r", gains[0], gains[1]]);
-    run(RestoreMode::Restore, "*", &narrow, &wide).is(&["~ rolebindings/b", "~ roles/r"]);
-    run(RestoreMode::Revert, "rolebindings/b", &wide, &narrow).is(&["~ rolebindings/b", gains[0]]);
-    run(RestoreMode::Undelete, "roles/r", &wide, &[]).is(&["+ roles/r", gains[1]]);
+    run(RestoreMode::Restore, EVERYTHING, &wide, &narrow).is(&[
+        "updates rolebindings/b",
+        "updates roles/r",
+        gains[0],
+        gains[1],
+    ]);
+    run(RestoreMode::Restore, EVERYTHING, &narrow, &wide).is(&["updates rolebindings/b", "updates roles/r"]);
+    run(RestoreMode::Revert, "rolebindings/b", &wide, &narrow).is(&["updates rolebindings/b", gains[0]]);
+    run(RestoreMode::Undelete, "roles/r", &wide, &[]).is(&["creates roles/r", gains[1]]);
 
-    run(RestoreMode::Restore, "*", &[], &[plain("networkpolicies/deny d")]).is(&[
-        "- networkpolicies/deny",
-        "! networkpolicies/deny …no longer restricts traffic",
+    run(
+        RestoreMode::Restore,
+        EVERYTHING,
+        &[],
+        &[plain("networkpolicies/deny d")],
+    )
+    .is(&[
+        "deletes networkpolicies/deny",
+        "warning: networkpolicies/deny …no longer restricts traffic",
     ]);
 
     let guarded = object(
@@ -162,7 +177,10 @@ fn permissions_that_return_and_restrictions_that_go_are_announced() {
         &[plain("namespaces/shop n")],
         &[guarded],
     )
-    .is(&["~ namespaces/shop", "! namespaces/shop no longer restricts pods"]);
+    .is(&[
+        "updates namespaces/shop",
+        "warning: namespaces/shop no longer restricts pods",
+    ]);
 }
 
 #[test]
@@ -170,17 +188,17 @@ fn evidence_stays() {
     let event = |name: &str, count: u8| object(&format!("events/{name} {name}"), json!({"count": count}));
     let then = [event("expired", 1), event("repeated", 1)];
     let now = [event("repeated", 2), event("outage", 1), plain("leases/l l")];
-    run(RestoreMode::Restore, "*", &then, &now).is(&["= leases/l"]);
-    run(RestoreMode::Restore, "events/expired", &then, &now).is(&["+ events/expired"]);
+    run(RestoreMode::Restore, EVERYTHING, &then, &now).is(&["keeps leases/l"]);
+    run(RestoreMode::Restore, "events/expired", &then, &now).is(&["creates events/expired"]);
 
     let record = object(
         "secrets/v3 s",
         json!({"metadata": {"labels": {"owner": "helm", "name": "web", "version": "3"}}}),
     );
 
-    run(RestoreMode::Restore, "*", &[], &[record]).is(&[
-        "- secrets/v3",
-        "! secrets/v3 …Helm forgets revision 3 of the release web",
+    run(RestoreMode::Restore, EVERYTHING, &[], &[record]).is(&[
+        "deletes secrets/v3",
+        "warning: secrets/v3 …Helm forgets revision 3 of the release web",
     ]);
 }
 
@@ -190,14 +208,14 @@ fn a_copy_stays_confined() {
 
     run(
         RestoreMode::Restore,
-        "*",
+        EVERYTHING,
         &[settings(""), plain("cronjobs/c c")],
         &[settings("original")],
     )
     .is(&[
-        "= configmaps/kontiki-settings",
-        "+ cronjobs/c",
-        "! cronjobs/c is suspended",
+        "keeps configmaps/kontiki-settings",
+        "creates cronjobs/c",
+        "warning: cronjobs/c is suspended",
     ]);
 }
 
@@ -234,9 +252,9 @@ fn a_restored_cluster_says_what_is_valid_again() {
         &later,
     )
     .is(&[
-        "! jobs/j in shop runs again",
-        "! networkpolicies/deny in shop goes",
-        "! secrets/robot in shop …valid again",
-        "! serviceaccounts/gone in shop …valid again",
+        "warning: jobs/j in shop runs again",
+        "warning: networkpolicies/deny in shop goes",
+        "warning: secrets/robot in shop …valid again",
+        "warning: serviceaccounts/gone in shop …valid again",
     ]);
 }

@@ -2,7 +2,7 @@
 
 use super::*;
 
-const WAYS: [RestoreMode; 2] = [RestoreMode::Restore, RestoreMode::Revert];
+const MODES: [RestoreMode; 2] = [RestoreMode::Restore, RestoreMode::Revert];
 
 fn job(is_finished: bool, spec: Value) -> Stored {
     let status = if is_finished { "True" } else { "False" };
@@ -23,7 +23,7 @@ fn template(image: &str) -> Value {
 #[test]
 fn a_job_runs_again_only_with_a_warning() {
     let [running, finished] = [false, true].map(|is_finished| [job(is_finished, json!({}))]);
-    run(RestoreMode::Restore, "*", &running, &finished).is(&["= jobs/j"]);
+    run(RestoreMode::Restore, EVERYTHING, &running, &finished).is(&["keeps jobs/j"]);
 
     run(RestoreMode::Revert, "jobs/j", &running, &finished).has(
         "jobs/j",
@@ -31,15 +31,18 @@ fn a_job_runs_again_only_with_a_warning() {
         json!("True"),
     );
 
-    run(RestoreMode::Restore, "*", &running, &[]).is(&["+ jobs/j", "! jobs/j runs again"]);
-    run(RestoreMode::Restore, "*", &finished, &[]).is(&["+ jobs/j"]);
-    run(RestoreMode::Undelete, "*", &finished, &[]).is(&["+ jobs/j", "! jobs/j runs again"]);
+    run(RestoreMode::Restore, EVERYTHING, &running, &[])
+        .is(&["creates jobs/j", "warning: jobs/j runs again"]);
+    run(RestoreMode::Restore, EVERYTHING, &finished, &[]).is(&["creates jobs/j"]);
+    run(RestoreMode::Undelete, EVERYTHING, &finished, &[])
+        .is(&["creates jobs/j", "warning: jobs/j runs again"]);
     let expiring = |seconds: u32| [job(true, json!({"ttlSecondsAfterFinished": seconds}))];
-    run(RestoreMode::Restore, "*", &expiring(86_400), &[]).is(&["+ jobs/j"]);
-    run(RestoreMode::Restore, "*", &expiring(60), &[]).is(&["! jobs/j is left out…ttlSecondsAfterFinished"]);
+    run(RestoreMode::Restore, EVERYTHING, &expiring(86_400), &[]).is(&["creates jobs/j"]);
+    run(RestoreMode::Restore, EVERYTHING, &expiring(60), &[])
+        .is(&["warning: jobs/j is left out…ttlSecondsAfterFinished"]);
 
     run(RestoreMode::Restore, "jobs/j", &expiring(60), &[])
-        .is(&["+ jobs/j", "! jobs/j comes back without"])
+        .is(&["creates jobs/j", "warning: jobs/j comes back without"])
         .has("jobs/j", "/spec", json!({}));
 }
 
@@ -59,15 +62,15 @@ fn the_last_run_of_a_cron_job_does_not_go_back() {
         owned(job(false, json!({})), "batch/v1 CronJob c c"),
     ];
 
-    run(RestoreMode::Restore, "*", &then, &[hourly("12", false)]).is(&[]);
+    run(RestoreMode::Restore, EVERYTHING, &then, &[hourly("12", false)]).is(&[]);
 
-    run(RestoreMode::Restore, "*", &then, &[])
-        .is(&["+ cronjobs/c", "! cronjobs/c skips the runs"])
+    run(RestoreMode::Restore, EVERYTHING, &then, &[])
+        .is(&["creates cronjobs/c", "warning: cronjobs/c skips the runs"])
         .has("cronjobs/c", "/status/lastScheduleTime", json!(NOW));
 
-    for way in WAYS {
-        run(way, "cronjobs/c", &then, &[hourly("10", true)])
-            .is(&["~ cronjobs/c", "! cronjobs/c starts a Job at once"]);
+    for mode in MODES {
+        run(mode, "cronjobs/c", &then, &[hourly("10", true)])
+            .is(&["updates cronjobs/c", "warning: cronjobs/c starts a Job at once"]);
     }
 }
 
@@ -85,14 +88,15 @@ fn a_pod_begins_anew_or_is_left_to_its_controller() {
 
     let node = [plain("nodes/n n")];
 
-    run(RestoreMode::Restore, "*", &[pod("Running")], &node)
-        .is(&["+ pods/p", "! pods/p runs again"])
+    run(RestoreMode::Restore, EVERYTHING, &[pod("Running")], &node)
+        .is(&["creates pods/p", "warning: pods/p runs again"])
         .has("pods/p", "/status", json!({"phase": "Pending"}))
         .has("pods/p", "/spec/nodeName", Value::Null);
 
-    run(RestoreMode::Restore, "*", &[pod("Succeeded")], &node).is(&["+ pods/p"]);
-    run(RestoreMode::Restore, "*", &[pod("Succeeded")], &[]).is(&["! pods/p is left out"]);
-    run(RestoreMode::Undelete, "*", &[pod("Succeeded")], &node).is(&["+ pods/p", "! pods/p runs again"]);
+    run(RestoreMode::Restore, EVERYTHING, &[pod("Succeeded")], &node).is(&["creates pods/p"]);
+    run(RestoreMode::Restore, EVERYTHING, &[pod("Succeeded")], &[]).is(&["warning: pods/p is left out"]);
+    run(RestoreMode::Undelete, EVERYTHING, &[pod("Succeeded")], &node)
+        .is(&["creates pods/p", "warning: pods/p runs again"]);
 
     let then = [
         plain("statefulsets/db s"),
@@ -100,8 +104,8 @@ fn a_pod_begins_anew_or_is_left_to_its_controller() {
         owned(plain("persistentvolumeclaims/p-scratch c"), "v1 Pod p p"),
     ];
 
-    for way in [RestoreMode::Restore, RestoreMode::Undelete] {
-        run(way, "*", &then, &node).is(&["+ statefulsets/db"]);
+    for mode in [RestoreMode::Restore, RestoreMode::Undelete] {
+        run(mode, EVERYTHING, &then, &node).is(&["creates statefulsets/db"]);
     }
 }
 
@@ -118,15 +122,16 @@ fn the_lock_of_a_pod_does_not_outlive_it() {
 
     run(
         RestoreMode::Restore,
-        "*",
+        EVERYTHING,
         &[lock("a")],
         &[lock("b"), plain("pods/b b")],
     )
-    .is(&["= configmaps/lock", "= pods/b"]);
+    .is(&["keeps configmaps/lock", "keeps pods/b"]);
 
-    for way in [RestoreMode::Restore, RestoreMode::Undelete] {
-        run(way, "*", &[lock("a")], &[]).is(&[]);
-        run(way, "*", &[lock("a"), plain("pods/a a")], &[]).is(&["+ configmaps/lock", "+ pods/a"]);
+    for mode in [RestoreMode::Restore, RestoreMode::Undelete] {
+        run(mode, EVERYTHING, &[lock("a")], &[]).is(&[]);
+        run(mode, EVERYTHING, &[lock("a"), plain("pods/a a")], &[])
+            .is(&["creates configmaps/lock", "creates pods/a"]);
     }
 }
 
@@ -155,29 +160,33 @@ fn a_deployment_rolls_back_by_its_controller() {
 
     run(
         RestoreMode::Restore,
-        "*",
+        EVERYTHING,
         &then,
         &[deployment("bad", 5), set("good", 0), set("bad", 1)],
     )
-    .is(&["~ deployments/web", "= replicasets/bad", "= replicasets/good"])
+    .is(&[
+        "updates deployments/web",
+        "keeps replicasets/bad",
+        "keeps replicasets/good",
+    ])
     .has("deployments/web", "/metadata/generation", json!(6))
     .has("deployments/web", "/status/observedGeneration", json!(5));
 
-    run(RestoreMode::Restore, "*", &then, &[])
-        .is(&["+ deployments/web", "+ replicasets/good"])
+    run(RestoreMode::Restore, EVERYTHING, &then, &[])
+        .is(&["creates deployments/web", "creates replicasets/good"])
         .has("deployments/web", "/status", json!({"collisionCount": 1}));
 
     let mut paused = deployment("good", 1);
     paused.1["spec"]["paused"] = json!(true);
 
-    for way in WAYS {
+    for mode in MODES {
         run(
-            way,
+            mode,
             "deployments/web",
             std::slice::from_ref(&paused),
             &[deployment("bad", 5)],
         )
-        .is(&["~ deployments/web", "! deployments/web is paused"]);
+        .is(&["updates deployments/web", "warning: deployments/web is paused"]);
     }
 }
 
@@ -192,11 +201,13 @@ fn a_daemon_set_counts_its_template() {
         )
     };
 
-    run(RestoreMode::Restore, "*", &[set("good", "1")], &[set("bad", "2")]).has(
-        "daemonsets/d",
-        "/metadata/annotations",
-        json!({COUNT: "3"}),
-    );
+    run(
+        RestoreMode::Restore,
+        EVERYTHING,
+        &[set("good", "1")],
+        &[set("bad", "2")],
+    )
+    .has("daemonsets/d", "/metadata/annotations", json!({COUNT: "3"}));
 }
 
 #[test]
@@ -224,12 +235,12 @@ fn a_pod_that_its_set_does_not_replace_is_named() {
         ];
 
         let lines = [
-            "~ statefulsets/db",
-            "! pods/db-0 …kubectl delete pod -n shop db-0",
+            "updates statefulsets/db",
+            "warning: pods/db-0 …kubectl delete pod -n shop db-0",
         ];
 
-        for way in WAYS {
-            run(way, "statefulsets/db", &[set("good")], &now).is(&lines[..1 + usize::from(is_named)]);
+        for mode in MODES {
+            run(mode, "statefulsets/db", &[set("good")], &now).is(&lines[..1 + usize::from(is_named)]);
         }
     };
 
@@ -253,10 +264,10 @@ fn pods_that_keep_other_values_are_named() {
             ),
         ];
 
-        let lines = ["~ configmaps/c", "! configmaps/c is used by pods/p"];
+        let lines = ["updates configmaps/c", "warning: configmaps/c is used by pods/p"];
 
-        for way in WAYS {
-            run(way, "configmaps/c", &[map("good")], &now).is(&lines[..1 + usize::from(is_named)]);
+        for mode in MODES {
+            run(mode, "configmaps/c", &[map("good")], &now).is(&lines[..1 + usize::from(is_named)]);
         }
     };
 
@@ -282,31 +293,31 @@ fn missing_dependencies_are_named() {
         plain("configmaps/c c"),
     ];
 
-    for (way, step) in [
+    for (mode, step) in [
         (
             RestoreMode::Restore,
             "kontiki restore -n shop configmaps/c --at rev:7",
         ),
         (RestoreMode::Undelete, "kontiki undelete -n shop configmaps/c"),
     ] {
-        run(way, "deployments/web", &then, &[]).is(&[
-            "+ deployments/web",
-            &format!("! deployments/web needs configmaps/c, which does not exist…{step}"),
-            "! deployments/web needs priorityclasses.scheduling.k8s.io/high",
-            "! deployments/web needs nodes/n",
+        run(mode, "deployments/web", &then, &[]).is(&[
+            "creates deployments/web",
+            &format!("warning: deployments/web needs configmaps/c, which does not exist…{step}"),
+            "warning: deployments/web needs priorityclasses.scheduling.k8s.io/high",
+            "warning: deployments/web needs nodes/n",
         ]);
 
         run(
-            way,
-            "*",
+            mode,
+            EVERYTHING,
             &[object("pods/p p", json!({"spec": {"runtimeClassName": "gone"}}))],
             &[],
         )
-        .is(&["! pods/p is left out…runtimeclasses"]);
+        .is(&["warning: pods/p is left out…runtimeclasses"]);
 
         run(
-            way,
-            "*",
+            mode,
+            EVERYTHING,
             &[object(
                 "persistentvolumeclaims/c c",
                 json!({"spec": {"storageClassName": "gone"}}),
@@ -314,8 +325,8 @@ fn missing_dependencies_are_named() {
             &[],
         )
         .is(&[
-            "+ persistentvolumeclaims/c",
-            "! persistentvolumeclaims/c needs storageclasses.storage.k8s.io/gone",
+            "creates persistentvolumeclaims/c",
+            "warning: persistentvolumeclaims/c needs storageclasses.storage.k8s.io/gone",
         ]);
     }
 }
@@ -331,19 +342,19 @@ fn retained_claims_are_not_deleted() {
     };
 
     let name = "statefulsets/db";
-    let kept = "! statefulsets/db …the policy Retain is kept";
+    let kept = "warning: statefulsets/db …the policy Retain is kept";
     let retain = json!({"whenScaled": "Retain", "whenDeleted": "Retain"});
 
-    for way in WAYS {
-        run(way, name, &set("a", 1, "Delete"), &set("a", 3, "Retain"))
-            .is(&["~", kept])
+    for mode in MODES {
+        run(mode, name, &set("a", 1, "Delete"), &set("a", 3, "Retain"))
+            .is(&["updates", kept])
             .has(name, POLICY, retain.clone());
 
-        run(way, name, &set("a", 1, "Delete"), &set("a", 3, "Delete"))
-            .is(&["~", "! statefulsets/db loses pods"]);
+        run(mode, name, &set("a", 1, "Delete"), &set("a", 3, "Delete"))
+            .is(&["updates", "warning: statefulsets/db loses pods"]);
 
-        run(way, name, &set("a", 3, "Delete"), &set("a", 1, "Delete")).is(&["~"]);
-        run(way, name, &set("a", 1, "Retain"), &set("a", 3, "Delete")).is(&["~"]);
+        run(mode, name, &set("a", 3, "Delete"), &set("a", 1, "Delete")).is(&["updates"]);
+        run(mode, name, &set("a", 1, "Retain"), &set("a", 3, "Delete")).is(&["updates"]);
     }
 
     run(
@@ -352,11 +363,13 @@ fn retained_claims_are_not_deleted() {
         &set("a", 1, "Delete"),
         &set("b", 3, "Retain"),
     )
-    .is(&["~", kept])
+    .is(&["updates", kept])
     .has(name, POLICY, retain);
 
-    run(RestoreMode::Restore, "*", &[], &set("a", 3, "Delete"))
-        .is(&["-", "! statefulsets/db …its policy deletes its claims"]);
+    run(RestoreMode::Restore, EVERYTHING, &[], &set("a", 3, "Delete")).is(&[
+        "deletes",
+        "warning: statefulsets/db …its policy deletes its claims",
+    ]);
 }
 
 #[test]
@@ -378,18 +391,18 @@ fn a_set_that_adopts_pods_spares_their_claims_and_replaces_them() {
         json!({"metadata": {"labels": {"pod-template-generation": "1"}}}),
     )];
 
-    for way in [RestoreMode::Restore, RestoreMode::Undelete] {
-        run(way, "statefulsets/db", &set, &ready("pods/db-0 p")).is(&["+"]);
+    for mode in [RestoreMode::Restore, RestoreMode::Undelete] {
+        run(mode, "statefulsets/db", &set, &ready("pods/db-0 p")).is(&["creates"]);
 
-        run(way, "statefulsets/db", &set, &ready("pods/db-1 p"))
-            .is(&["+", "! statefulsets/db adopts more pods"])
+        run(mode, "statefulsets/db", &set, &ready("pods/db-1 p"))
+            .is(&["creates", "warning: statefulsets/db adopts more pods"])
             .has(
                 "statefulsets/db",
                 "/spec/persistentVolumeClaimRetentionPolicy/whenScaled",
                 json!("Retain"),
             );
 
-        run(way, "daemonsets/d", &daemon, &left).has(
+        run(mode, "daemonsets/d", &daemon, &left).has(
             "daemonsets/d",
             "/metadata/annotations/deprecated.daemonset.template.generation",
             json!("2"),
@@ -412,8 +425,8 @@ fn an_unchanged_workload_names_a_claim_that_it_cannot_use() {
     ] {
         let both = [web.clone(), object("persistentvolumeclaims/c c", claim)];
 
-        run(RestoreMode::Restore, "*", &both, &both).is(&[&format!(
-            "! deployments/web needs persistentvolumeclaims/c, which {problem}"
+        run(RestoreMode::Restore, EVERYTHING, &both, &both).is(&[&format!(
+            "warning: deployments/web needs persistentvolumeclaims/c, which {problem}"
         )]);
     }
 }
@@ -427,8 +440,8 @@ fn a_pod_does_not_come_back_to_a_set_that_would_delete_its_claims() {
 
     let now = [object("statefulsets/db s", json!({"spec": spec}))];
 
-    for way in [RestoreMode::Restore, RestoreMode::Undelete] {
-        run(way, "pods/db-1", &[plain("pods/db-1 p")], &now).is(&["refused: …together with its claims"]);
+    for mode in [RestoreMode::Restore, RestoreMode::Undelete] {
+        run(mode, "pods/db-1", &[plain("pods/db-1 p")], &now).is(&["refused: …together with its claims"]);
     }
 }
 
@@ -440,16 +453,16 @@ fn a_password_stays_with_its_data() {
 
     run(
         RestoreMode::Restore,
-        "*",
+        EVERYTHING,
         &[],
         &[held.clone(), set.clone(), password.clone()],
     )
-    .is(&["= configmaps/db", "= secrets/db", "= statefulsets/db"]);
+    .is(&["keeps configmaps/db", "keeps secrets/db", "keeps statefulsets/db"]);
 
-    run(RestoreMode::Undelete, "*", &[held, set, password], &[]).is(&[
-        "+ configmaps/db",
-        "+ secrets/db",
-        "! secrets/db comes back without its owners",
+    run(RestoreMode::Undelete, EVERYTHING, &[held, set, password], &[]).is(&[
+        "creates configmaps/db",
+        "creates secrets/db",
+        "warning: secrets/db comes back without its owners",
     ]);
 }
 
@@ -464,7 +477,7 @@ fn a_service_that_loses_its_load_balancer_loses_its_address() {
 
     run(
         RestoreMode::Restore,
-        "*",
+        EVERYTHING,
         &[object("services/web w", json!({"spec": {"type": "ClusterIP"}}))],
         &now,
     )
@@ -516,11 +529,11 @@ fn an_object_that_was_being_deleted_returns_only_by_its_name() {
         json!({"metadata": {"deletionTimestamp": NOW}}),
     )];
 
-    for way in [RestoreMode::Restore, RestoreMode::Undelete] {
-        run(way, "*", &then, &[]).is(&["! configmaps/c is left out…being deleted then"]);
+    for mode in [RestoreMode::Restore, RestoreMode::Undelete] {
+        run(mode, EVERYTHING, &then, &[]).is(&["warning: configmaps/c is left out…being deleted then"]);
 
-        run(way, "configmaps/c", &then, &[])
-            .is(&["+", "! configmaps/c was already being deleted"])
+        run(mode, "configmaps/c", &then, &[])
+            .is(&["creates", "warning: configmaps/c was already being deleted"])
             .has("configmaps/c", "/metadata/deletionTimestamp", Value::Null);
     }
 }

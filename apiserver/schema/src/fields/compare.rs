@@ -284,25 +284,25 @@ mod tests {
     use super::*;
     use json_tree::json;
 
-    /// Checks a comparison, written as `-removed ~modified +added`.
+    /// Checks the paths that differ: first the removed ones, then the modified ones, then the added ones.
     fn check(kind: (&str, &str), old: Tree, new: Tree, expected: &str) {
         let schema = crate::kind(kind.0, "v1", kind.1).expect("a built-in kind");
         let comparison = compare(schema, &old, &new);
 
-        let show = |sign: &str, set: &FieldSet| -> Vec<String> {
+        let show = |change: &str, set: &FieldSet| -> Vec<String> {
             set.paths()
                 .iter()
-                .map(|path| format!("{sign}{}", FieldSet::describe(path)))
+                .map(|path| format!("{change} {}", FieldSet::describe(path)))
                 .collect()
         };
 
         let shown = [
-            show("-", &comparison.removed),
-            show("~", &comparison.modified),
-            show("+", &comparison.added),
+            show("removed", &comparison.removed),
+            show("modified", &comparison.modified),
+            show("added", &comparison.added),
         ]
         .concat()
-        .join(" ");
+        .join(", ");
 
         assert_eq!(shown, expected, "{old} {new}");
     }
@@ -316,12 +316,27 @@ mod tests {
             map,
             json!({"data": {"a": "1", "b": "2"}}),
             json!({"data": {"a": "x", "c": "3"}}),
-            "-.data.b ~.data.a +.data.c",
+            "removed .data.b, modified .data.a, added .data.c",
         );
 
-        check(map, json!({}), json!({"data": {"a": "1"}}), "+.data +.data.a");
-        check(map, json!({"data": {"a": "1"}}), json!({}), "-.data -.data.a");
-        check(map, json!({"data": {"a": ""}}), json!({"data": {}}), "-.data.a");
+        check(
+            map,
+            json!({}),
+            json!({"data": {"a": "1"}}),
+            "added .data, added .data.a",
+        );
+        check(
+            map,
+            json!({"data": {"a": "1"}}),
+            json!({}),
+            "removed .data, removed .data.a",
+        );
+        check(
+            map,
+            json!({"data": {"a": ""}}),
+            json!({"data": {}}),
+            "removed .data.a",
+        );
     }
 
     #[test]
@@ -355,20 +370,25 @@ mod tests {
     fn atomic_values_change_as_a_whole() {
         let deployment = ("apps", "Deployment");
         let selector = |value: &str| json!({"spec": {"selector": {"matchLabels": {"a": value}}}});
-        check(deployment, selector("b"), selector("c"), "~.spec.selector");
+        check(
+            deployment,
+            selector("b"),
+            selector("c"),
+            "modified .spec.selector",
+        );
 
         check(
             deployment,
             json!({"spec": {"selector": null}}),
             selector("c"),
-            "~.spec.selector",
+            "modified .spec.selector",
         );
 
         check(
             ("", "Pod"),
             json!({"spec": {}}),
             json!({"spec": {"nodeSelector": {"a": "b"}}}),
-            "+.spec.nodeSelector",
+            "added .spec.nodeSelector",
         );
     }
 
@@ -381,14 +401,14 @@ mod tests {
             pod,
             containers(json!(null)),
             containers(json!([{"name": "a", "resources": {}}])),
-            "+.spec.containers[name=\"a\"] +.spec.containers[name=\"a\"].name +.spec.containers[name=\"a\"].resources",
+            "added .spec.containers[name=\"a\"], added .spec.containers[name=\"a\"].name, added .spec.containers[name=\"a\"].resources",
         );
 
         check(
             pod,
             containers(json!([{"name": "a", "image": "1"}])),
             containers(json!([{"name": "a", "image": "2"}])),
-            "~.spec.containers[name=\"a\"].image",
+            "modified .spec.containers[name=\"a\"].image",
         );
 
         check(
@@ -404,14 +424,14 @@ mod tests {
             pod,
             finalizers(json!(["a", "b"])),
             finalizers(json!(["z"])),
-            "-.metadata.finalizers[=\"a\"] -.metadata.finalizers[=\"b\"] +.metadata.finalizers[=\"z\"]",
+            "removed .metadata.finalizers[=\"a\"], removed .metadata.finalizers[=\"b\"], added .metadata.finalizers[=\"z\"]",
         );
 
         check(
             pod,
             finalizers(json!(["a"])),
             finalizers(json!(["a", "a"])),
-            "-.metadata.finalizers[=\"a\"] +.metadata.finalizers[=\"a\"]",
+            "removed .metadata.finalizers[=\"a\"], added .metadata.finalizers[=\"a\"]",
         );
     }
 }

@@ -297,15 +297,12 @@ mod tests {
     use super::*;
     use access::rbac::RequestAttributes;
 
-    /// Reads `VERB /PATH` or `VERB NAMESPACE GROUP RESOURCE[/SUBRESOURCE] NAME`, where `-` stands for the
-    /// empty text.
-    fn request(text: &str) -> RequestInfo {
-        let parts: Vec<String> = text.split(' ').map(|part| part.replace('-', "")).collect();
+    /// A request for an object of the core group.
+    fn core(verb: &str, namespace: &str, resource: &str, name: &str) -> RequestInfo {
+        in_group("", verb, namespace, resource, name)
+    }
 
-        let [verb, namespace, group, resource, name] = parts.as_slice() else {
-            return RequestAttributes::path(&parts[0], &parts[1]).into();
-        };
-
+    fn in_group(group: &str, verb: &str, namespace: &str, resource: &str, name: &str) -> RequestInfo {
         let (resource, subresource) = resource.split_once('/').unwrap_or((resource, ""));
 
         RequestAttributes::resource(verb, group, resource)
@@ -315,14 +312,18 @@ mod tests {
             .into()
     }
 
-    fn check(rules: &str, user: &UserInfo, request_text: &str, level: &str) {
+    fn get_path(path: &str) -> RequestInfo {
+        RequestAttributes::path("get", path).into()
+    }
+
+    fn check(rules: &str, user: &UserInfo, request: RequestInfo, level: &str) {
         let text = format!("apiVersion: audit.k8s.io/v1\nkind: Policy\nrules:\n{rules}");
         let policy = AuditPolicy::parse(&text).expect("a policy");
 
         assert_eq!(
-            policy.decide(user, &request(request_text)).level.name(),
+            policy.decide(user, &request).level.name(),
             level,
-            "{request_text} under {rules}"
+            "{request:?} under {rules}"
         );
     }
 
@@ -341,35 +342,55 @@ mod tests {
         check(
             rules,
             &UserInfo::new("quiet", &[]),
-            "get default - secrets a",
+            core("get", "default", "secrets", "a"),
             "None",
         );
-
-        check(rules, &user, "delete default apps deployments a", "Request");
-        check(rules, &user, "get default - secrets a", "RequestResponse");
-        check(rules, &user, "get default - secrets b", "None");
-        check(rules, &user, "get default apps secrets a", "None");
-        check(rules, &user, "create default - pods/exec a", "RequestResponse");
 
         check(
             rules,
             &user,
-            "update default - services/status a",
+            in_group("apps", "delete", "default", "deployments", "a"),
+            "Request",
+        );
+        check(
+            rules,
+            &user,
+            core("get", "default", "secrets", "a"),
+            "RequestResponse",
+        );
+        check(rules, &user, core("get", "default", "secrets", "b"), "None");
+        check(
+            rules,
+            &user,
+            in_group("apps", "get", "default", "secrets", "a"),
+            "None",
+        );
+        check(
+            rules,
+            &user,
+            core("create", "default", "pods/exec", "a"),
             "RequestResponse",
         );
 
-        check(rules, &user, "get kubesystem - configmaps b", "None");
+        check(
+            rules,
+            &user,
+            core("update", "default", "services/status", "a"),
+            "RequestResponse",
+        );
+
+        check(rules, &user, core("get", "kubesystem", "configmaps", "b"), "None");
 
         check(
             "- {level: Metadata, namespaces: [x]}",
             &user,
-            "get x - configmaps b",
+            core("get", "x", "configmaps", "b"),
             "Metadata",
         );
 
-        check(rules, &user, "get /apis/apps", "Metadata");
-        check(rules, &user, "get /version", "Metadata");
-        check(rules, &user, "get /versions", "None");
+        check(rules, &user, get_path("/apis/apps"), "Metadata");
+        check(rules, &user, get_path("/version"), "Metadata");
+        check(rules, &user, get_path("/versions"), "None");
     }
 
     #[test]
@@ -378,7 +399,7 @@ mod tests {
             rules: [{level: Metadata, omitStages: [Panic], omitManagedFields: true}]}";
 
         let policy = AuditPolicy::parse(text).expect("a policy");
-        let decision = policy.decide(&UserInfo::default(), &request("get /version"));
+        let decision = policy.decide(&UserInfo::default(), &get_path("/version"));
         let recorded = STAGES.map(|(_, stage)| decision.records(stage));
 
         assert_eq!(
@@ -423,13 +444,19 @@ mod tests {
     #[test]
     fn the_default_policy_records_all_but_probes() {
         let policy = AuditPolicy::builtin();
-        let level = |text: &str| policy.decide(&UserInfo::default(), &request(text)).level;
-        assert_eq!(level("get /readyz/etcd"), AuditLevel::None);
-        assert_eq!(level("get /version"), AuditLevel::Metadata);
-        assert_eq!(level("get default - secrets a"), AuditLevel::Metadata);
+        let level = |request: RequestInfo| policy.decide(&UserInfo::default(), &request).level;
+        assert_eq!(level(get_path("/readyz/etcd")), AuditLevel::None);
+        assert_eq!(level(get_path("/version")), AuditLevel::Metadata);
+        assert_eq!(
+            level(core("get", "default", "secrets", "a")),
+            AuditLevel::Metadata
+        );
         let status = UserInfo::authenticated(access::users::STATUS, &[access::groups::MASTERS]);
-        let level = |text: &str| policy.decide(&status, &request(text)).level;
-        assert_eq!(level("get default - secrets a"), AuditLevel::None);
-        assert_eq!(level("delete default - secrets a"), AuditLevel::Metadata);
+        let level = |request: RequestInfo| policy.decide(&status, &request).level;
+        assert_eq!(level(core("get", "default", "secrets", "a")), AuditLevel::None);
+        assert_eq!(
+            level(core("delete", "default", "secrets", "a")),
+            AuditLevel::Metadata
+        );
     }
 }

@@ -78,36 +78,65 @@ async fn parties_that_fill_the_memory_make_room_for_another() {
     assert!(take("bob", 60 * MIB).is_some());
 }
 
-/// Each word is a request: the letter of its party and its weight, of 9 in total. They arrive in this order, and the oldest
-/// running one ends whenever no other can begin. `|` marks these moments in the expected order of admission.
+/// A party, and the weight of its request.
+type WeightedRequest = (&'static str, usize);
+
+/// The requests arrive in this order at a queue with room for a weight of 9. `expected` has the requests that are admitted
+/// together; after each such batch, the oldest running request ends.
 #[track_caller]
-fn check_order(requests: &'static str, expected: &str) {
+fn check_order(requests: &[WeightedRequest], expected: &[&[WeightedRequest]]) {
     let queue = WeightedQueue::new(9);
-    let mut order = Vec::new();
-    let enter = |word: &'static str| (word, queue.enter(&word[..1], word[1..].parse().unwrap()).boxed());
-    let mut waiting: Vec<(&str, BoxFuture<'_, QueuePermit>)> = requests.split(' ').map(enter).collect();
+    let mut waiting: Vec<(WeightedRequest, BoxFuture<'_, QueuePermit>)> = Vec::new();
+
+    for &(party, weight) in requests {
+        waiting.push(((party, weight), queue.enter(party, weight).boxed()));
+    }
+
+    let mut batches = Vec::new();
     let mut running = std::collections::VecDeque::new();
 
     while !waiting.is_empty() {
-        waiting.retain_mut(|(word, entering)| {
-            entering
-                .now_or_never()
-                .map(|turn| (order.push(*word), running.push_back(turn)))
-                .is_none()
+        let mut batch = Vec::new();
+
+        waiting.retain_mut(|(request, entering)| {
+            let Some(permit) = entering.now_or_never() else {
+                return true;
+            };
+
+            batch.push(*request);
+            running.push_back(permit);
+            false
         });
 
-        order.push("|");
+        batches.push(batch);
         running.pop_front().expect("a request runs while others wait");
     }
 
-    assert_eq!(order.join(" "), expected);
+    assert_eq!(batches, expected);
 }
 
 #[test]
 fn a_party_delays_mostly_itself() {
-    check_order("a2 a2 a2 b2", "a2 a2 b2 | a2 |");
-    check_order("a99 a99 a99 a99 b99", "a99 | a99 | b99 | a99 | a99 |");
-    check_order("a99 b99 c2", "a99 c2 | b99 |");
+    check_order(
+        &[("a", 2), ("a", 2), ("a", 2), ("b", 2)],
+        &[&[("a", 2), ("a", 2), ("b", 2)], &[("a", 2)]],
+    );
+
+    check_order(
+        &[("a", 99), ("a", 99), ("a", 99), ("a", 99), ("b", 99)],
+        &[
+            &[("a", 99)],
+            &[("a", 99)],
+            &[("b", 99)],
+            &[("a", 99)],
+            &[("a", 99)],
+        ],
+    );
+
+    check_order(
+        &[("a", 99), ("b", 99), ("c", 2)],
+        &[&[("a", 99), ("c", 2)], &[("b", 99)]],
+    );
 }
 
 #[tokio::test(start_paused = true)]

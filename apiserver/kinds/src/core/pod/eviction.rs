@@ -207,14 +207,31 @@ mod tests {
 
     const NOW: &str = "2026-01-01T00:00:00Z";
 
-    /// Decides about a pod with this phase and readiness. The format of a budget is `allowed
-    /// healthy/desired`, followed by `!` if its controller has not processed the spec and by `*` if unhealthy
-    /// pods can always be evicted.
-    fn check(phase: &str, ready: &str, budgets: &[&str], expected: &str) {
+    /// The status of a PodDisruptionBudget, and its policy for unhealthy pods.
+    struct TestBudget {
+        allowed: i64,
+        healthy: i64,
+        desired: i64,
+        /// Whether its controller has processed the spec.
+        is_observed: bool,
+        unhealthy_policy: &'static str,
+    }
+
+    /// A budget with one healthy pod to spare.
+    const ONE_TO_SPARE: TestBudget = TestBudget {
+        allowed: 1,
+        healthy: 2,
+        desired: 1,
+        is_observed: true,
+        unhealthy_policy: "IfHealthyBudget",
+    };
+
+    /// Decides about a pod with this phase and readiness.
+    fn check(phase: &str, ready: &str, budgets: &[TestBudget], expected: &str) {
         let pod = json!({"metadata": {"name": "p"},
             "status": {"phase": phase, "conditions": [{"type": "Ready", "status": ready}]}});
 
-        let budgets: Vec<Value> = budgets.iter().map(|text| budget(text)).collect();
+        let budgets: Vec<Value> = budgets.iter().map(budget).collect();
 
         let text = match decide(&pod, &budgets, NOW.parse().expect("a time")) {
             EvictionDecision::Delete {
@@ -241,66 +258,123 @@ mod tests {
         assert_eq!(text, expected);
     }
 
-    fn budget(text: &str) -> Value {
-        let (numbers, marks) = text.split_at(text.trim_end_matches(['!', '*']).len());
-        let (allowed, health) = numbers.split_once(' ').expect("two parts");
-        let (healthy, desired) = health.split_once('/').expect("two numbers");
-        let number = |text: &str| text.parse::<i64>().expect("a number");
+    fn budget(budget: &TestBudget) -> Value {
+        let observed_generation = if budget.is_observed { 2 } else { 1 };
 
-        let policy = if marks.contains('*') {
-            "AlwaysAllow"
-        } else {
-            "IfHealthyBudget"
-        };
-
-        json!({"metadata": {"name": "b", "generation": 2}, "spec": {"unhealthyPodEvictionPolicy": policy},
-            "status": {"observedGeneration": if marks.contains('!') { 1 } else { 2 }, "disruptionsAllowed": number(allowed),
-                "currentHealthy": number(healthy), "desiredHealthy": number(desired)}})
+        json!({
+            "metadata": {"name": "b", "generation": 2},
+            "spec": {"unhealthyPodEvictionPolicy": budget.unhealthy_policy},
+            "status": {
+                "observedGeneration": observed_generation,
+                "disruptionsAllowed": budget.allowed,
+                "currentHealthy": budget.healthy,
+                "desiredHealthy": budget.desired,
+            },
+        })
     }
 
     #[test]
     fn budgets_limit_evictions_of_running_pods() {
         check("Running", "True", &[], "delete");
-        check("Running", "True", &["1 2/1"], "charge, 0 left");
+        check("Running", "True", &[ONE_TO_SPARE], "charge, 0 left");
 
         check(
             "Running",
             "True",
-            &["0 2/2"],
+            &[TestBudget {
+                allowed: 0,
+                healthy: 2,
+                desired: 2,
+                ..ONE_TO_SPARE
+            }],
             "None The disruption budget b needs 2 healthy pods and has 2 currently",
         );
 
         check(
             "Running",
             "True",
-            &["1 2/1!"],
+            &[TestBudget {
+                is_observed: false,
+                ..ONE_TO_SPARE
+            }],
             "Some(10) The disruption budget b is still being processed by the server.",
         );
 
-        check("Running", "True", &["1 2/1", "1 2/1"], "several");
+        check("Running", "True", &[ONE_TO_SPARE, ONE_TO_SPARE], "several");
 
         check(
             "Running",
             "True",
-            &["-1 2/1"],
+            &[TestBudget {
+                allowed: -1,
+                healthy: 2,
+                desired: 1,
+                ..ONE_TO_SPARE
+            }],
             "pdb disruptions allowed is negative",
         );
     }
 
     #[test]
     fn pods_that_are_not_ready_can_be_evicted() {
-        check("Succeeded", "False", &["0 1/1"], "delete");
-        check("Pending", "False", &["0 1/1"], "delete if unchanged");
-        check("Running", "False", &["0 1/1"], "delete if unchanged");
+        check(
+            "Succeeded",
+            "False",
+            &[TestBudget {
+                allowed: 0,
+                healthy: 1,
+                desired: 1,
+                ..ONE_TO_SPARE
+            }],
+            "delete",
+        );
+        check(
+            "Pending",
+            "False",
+            &[TestBudget {
+                allowed: 0,
+                healthy: 1,
+                desired: 1,
+                ..ONE_TO_SPARE
+            }],
+            "delete if unchanged",
+        );
+        check(
+            "Running",
+            "False",
+            &[TestBudget {
+                allowed: 0,
+                healthy: 1,
+                desired: 1,
+                ..ONE_TO_SPARE
+            }],
+            "delete if unchanged",
+        );
 
         check(
             "Running",
             "False",
-            &["0 0/1"],
+            &[TestBudget {
+                allowed: 0,
+                healthy: 0,
+                desired: 1,
+                ..ONE_TO_SPARE
+            }],
             "None The disruption budget b needs 1 healthy pods and has 0 currently",
         );
 
-        check("Running", "False", &["0 0/1*"], "delete if unchanged");
+        check(
+            "Running",
+            "False",
+            &[TestBudget {
+                allowed: 0,
+                healthy: 0,
+                desired: 1,
+                unhealthy_policy: "AlwaysAllow",
+                ..ONE_TO_SPARE
+            }],
+            "delete if unchanged",
+        );
     }
 
     #[test]

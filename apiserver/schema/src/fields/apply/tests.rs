@@ -125,13 +125,17 @@ impl Story {
         self.live().pointer(pointer).cloned().unwrap_or_default()
     }
 
-    /// Returns `manager operation: paths` for each entry. A `!` after the operation means that the entry has no time.
+    /// Returns `manager operation: paths` for each entry.
     fn owners(&self) -> Vec<String> {
         let managers = decode_managers(&self.at("/metadata/managedFields")).expect("managers");
 
         let shown = managers.iter().map(|manager| {
             let paths: Vec<String> = manager.fields.described(usize::MAX);
-            let no_time = if manager.time.is_none() { "!" } else { "" };
+            let no_time = if manager.time.is_none() {
+                " without time"
+            } else {
+                ""
+            };
 
             format!(
                 "{} {:?}{no_time}: {}",
@@ -193,7 +197,10 @@ fn an_apply_that_changes_only_ownership_has_no_time() {
         Ok(false)
     );
 
-    assert_eq!(story.owners(), ["m2 Apply!: .data.a", "m1 Apply: .data.a"]);
+    assert_eq!(
+        story.owners(),
+        ["m2 Apply without time: .data.a", "m1 Apply: .data.a"]
+    );
 
     let before = story.live().clone();
 

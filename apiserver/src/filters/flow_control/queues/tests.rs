@@ -1,67 +1,111 @@
-//! Runs scripts of requests against one priority level and compares the results with expected texts.
+//! Runs scripts of requests against one priority level and checks what becomes of each request.
 
 use super::*;
+use RequestOutcome::{Rejected, Runs, Waits};
+use ScriptStep::{Arrives, OldestEnds, TimePasses};
 
-/// Runs a script. `a2` is a request of flow `a` that needs two seats, `a1/3` one that holds three seats for
-/// six milliseconds after its response, `.` lets three milliseconds pass, `-` ends the request that has run
-/// longest. The result has an entry for each request that runs (`+`), waits (`?`) or is rejected (`!`); a
-/// waiting request that runs later gets a second entry.
-fn play(queuing: Option<QueuingConfiguration>, seats: u32, script: &str) -> String {
-    let mut level = QueueSet::new(queuing, seats, Duration::ZERO);
-    let mut now = Duration::ZERO;
-    let mut results = Vec::new();
-    let mut running: VecDeque<SeatAssignment> = VecDeque::new();
-    let mut names: Vec<(QueueTicket, String)> = Vec::new();
+/// Time that passes in one step.
+const STEP: Duration = Duration::from_millis(3);
 
-    for step in script.split(' ') {
-        match step {
-            "." | "-" => {
-                if step == "." {
-                    now += Duration::from_millis(3);
-                } else {
-                    level.leave(running.pop_front().expect("a request runs"), now);
-                }
+#[derive(Clone, Copy, Debug, PartialEq)]
+struct TestRequest {
+    flow: u8,
+    seats: u32,
+    /// The seats that it holds for two steps after its response.
+    seats_afterwards: u32,
+}
 
-                while let Some((ticket, seat)) = level.next(now) {
-                    running.push_back(seat);
+#[derive(Clone, Copy, Debug)]
+enum ScriptStep {
+    Arrives(TestRequest),
+    TimePasses,
+    /// The request that has run longest ends.
+    OldestEnds,
+}
 
-                    let (_, name) = names
-                        .iter()
-                        .find(|(known, _)| *known == ticket)
-                        .expect("it waited");
+/// A request that waits gets a second outcome when it runs.
+#[derive(Debug, PartialEq)]
+enum RequestOutcome {
+    Runs(TestRequest),
+    Waits(TestRequest),
+    Rejected(TestRequest),
+}
 
-                    results.push(format!("{name}+"));
-                }
-            }
-            name => {
-                // With one queue per flow, flows a, b and c use the queues 0, 1 and 2.
-                let flow = u64::from(name.as_bytes()[0] - b'a');
-                let (initial, last) = name[1..].split_once('/').unwrap_or((&name[1..], "0"));
-                let last = last.parse().expect("seats");
-                let lingers = Duration::from_millis(if last > 0 { 6 } else { 0 });
+fn request(flow: char, seats: u32) -> TestRequest {
+    // With one queue per flow, flows a, b and c use the queues 0, 1 and 2.
+    TestRequest {
+        flow: flow as u8 - b'a',
+        seats,
+        seats_afterwards: 0,
+    }
+}
 
-                let work = WorkEstimate {
-                    initial: initial.parse().expect("seats"),
-                    last,
-                    lingers,
-                };
-
-                match level.arrive(flow, work, now) {
-                    EnqueueOutcome::Dispatched(seat) => {
-                        running.push_back(seat);
-                        results.push(format!("{name}+"));
-                    }
-                    EnqueueOutcome::Queued(ticket) => {
-                        names.push((ticket, name.to_owned()));
-                        results.push(format!("{name}?"));
-                    }
-                    EnqueueOutcome::Rejected(_) => results.push(format!("{name}!")),
-                }
-            }
+impl TestRequest {
+    fn afterwards(self, seats_afterwards: u32) -> Self {
+        Self {
+            seats_afterwards,
+            ..self
         }
     }
 
-    results.join(" ")
+    fn work(self) -> WorkEstimate {
+        let lingers = if self.seats_afterwards > 0 {
+            2 * STEP
+        } else {
+            Duration::ZERO
+        };
+
+        WorkEstimate {
+            initial: self.seats,
+            last: self.seats_afterwards,
+            lingers,
+        }
+    }
+}
+
+fn play(queuing: Option<QueuingConfiguration>, seats: u32, script: &[ScriptStep]) -> Vec<RequestOutcome> {
+    let mut level = QueueSet::new(queuing, seats, Duration::ZERO);
+    let mut now = Duration::ZERO;
+    let mut outcomes = Vec::new();
+    let mut running: VecDeque<SeatAssignment> = VecDeque::new();
+    let mut waiting: Vec<(QueueTicket, TestRequest)> = Vec::new();
+
+    for step in script {
+        match *step {
+            Arrives(request) => {
+                match level.arrive(u64::from(request.flow), request.work(), now) {
+                    EnqueueOutcome::Dispatched(seat) => {
+                        running.push_back(seat);
+                        outcomes.push(Runs(request));
+                    }
+                    EnqueueOutcome::Queued(ticket) => {
+                        waiting.push((ticket, request));
+                        outcomes.push(Waits(request));
+                    }
+                    EnqueueOutcome::Rejected(_) => outcomes.push(Rejected(request)),
+                }
+
+                continue;
+            }
+            TimePasses => now += STEP,
+            OldestEnds => {
+                level.leave(running.pop_front().expect("a request runs"), now);
+            }
+        }
+
+        while let Some((ticket, seat)) = level.next(now) {
+            running.push_back(seat);
+
+            let (_, request) = waiting
+                .iter()
+                .find(|(known, _)| *known == ticket)
+                .expect("it waited");
+
+            outcomes.push(Runs(*request));
+        }
+    }
+
+    outcomes
 }
 
 const THREE: Option<QueuingConfiguration> = Some(QueuingConfiguration {
@@ -70,19 +114,72 @@ const THREE: Option<QueuingConfiguration> = Some(QueuingConfiguration {
     length_max: 3,
 });
 
-fn check(queuing: Option<QueuingConfiguration>, seats: u32, script: &str, want: &str) {
-    assert_eq!(play(queuing, seats, script), want, "{script}");
+fn check(queuing: Option<QueuingConfiguration>, seats: u32, script: &[ScriptStep], want: &[RequestOutcome]) {
+    assert_eq!(play(queuing, seats, script), want, "{script:?}");
 }
 
 #[test]
 fn a_level_without_queues_rejects_requests_without_free_seats() {
-    check(None, 2, "a1 b1 c1 - c1", "a1+ b1+ c1! c1+");
-    check(None, 3, "a2 b2 c1", "a2+ b2! c1+");
+    check(
+        None,
+        2,
+        &[
+            Arrives(request('a', 1)),
+            Arrives(request('b', 1)),
+            Arrives(request('c', 1)),
+            OldestEnds,
+            Arrives(request('c', 1)),
+        ],
+        &[
+            Runs(request('a', 1)),
+            Runs(request('b', 1)),
+            Rejected(request('c', 1)),
+            Runs(request('c', 1)),
+        ],
+    );
+
+    check(
+        None,
+        3,
+        &[
+            Arrives(request('a', 2)),
+            Arrives(request('b', 2)),
+            Arrives(request('c', 1)),
+        ],
+        &[
+            Runs(request('a', 2)),
+            Rejected(request('b', 2)),
+            Runs(request('c', 1)),
+        ],
+    );
 }
 
 #[test]
 fn a_flow_with_few_requests_runs_before_one_with_many() {
-    check(THREE, 2, "a1 a1 a1 a1 b1 . - . -", "a1+ a1+ a1? a1? b1? b1+ a1+");
+    check(
+        THREE,
+        2,
+        &[
+            Arrives(request('a', 1)),
+            Arrives(request('a', 1)),
+            Arrives(request('a', 1)),
+            Arrives(request('a', 1)),
+            Arrives(request('b', 1)),
+            TimePasses,
+            OldestEnds,
+            TimePasses,
+            OldestEnds,
+        ],
+        &[
+            Runs(request('a', 1)),
+            Runs(request('a', 1)),
+            Waits(request('a', 1)),
+            Waits(request('a', 1)),
+            Waits(request('b', 1)),
+            Runs(request('b', 1)),
+            Runs(request('a', 1)),
+        ],
+    );
 }
 
 #[test]
@@ -90,32 +187,177 @@ fn flows_take_turns() {
     check(
         THREE,
         1,
-        "a1 a1 a1 b1 b1 c1 . - . - . - . -",
-        "a1+ a1? a1? b1? b1? c1? b1+ c1+ a1+ b1+",
+        &[
+            Arrives(request('a', 1)),
+            Arrives(request('a', 1)),
+            Arrives(request('a', 1)),
+            Arrives(request('b', 1)),
+            Arrives(request('b', 1)),
+            Arrives(request('c', 1)),
+            TimePasses,
+            OldestEnds,
+            TimePasses,
+            OldestEnds,
+            TimePasses,
+            OldestEnds,
+            TimePasses,
+            OldestEnds,
+        ],
+        &[
+            Runs(request('a', 1)),
+            Waits(request('a', 1)),
+            Waits(request('a', 1)),
+            Waits(request('b', 1)),
+            Waits(request('b', 1)),
+            Waits(request('c', 1)),
+            Runs(request('b', 1)),
+            Runs(request('c', 1)),
+            Runs(request('a', 1)),
+            Runs(request('b', 1)),
+        ],
     );
 }
 
 #[test]
 fn a_full_queue_rejects_only_its_flow() {
-    check(THREE, 1, "a1 a1 a1 a1 a1 b1", "a1+ a1? a1? a1? a1! b1?");
+    check(
+        THREE,
+        1,
+        &[
+            Arrives(request('a', 1)),
+            Arrives(request('a', 1)),
+            Arrives(request('a', 1)),
+            Arrives(request('a', 1)),
+            Arrives(request('a', 1)),
+            Arrives(request('b', 1)),
+        ],
+        &[
+            Runs(request('a', 1)),
+            Waits(request('a', 1)),
+            Waits(request('a', 1)),
+            Waits(request('a', 1)),
+            Rejected(request('a', 1)),
+            Waits(request('b', 1)),
+        ],
+    );
 }
 
 #[test]
 fn a_large_request_waits_until_enough_seats_are_free() {
-    check(THREE, 3, "a1 a1 b3 c1 . - . - . -", "a1+ a1+ b3? c1+ b3+");
+    check(
+        THREE,
+        3,
+        &[
+            Arrives(request('a', 1)),
+            Arrives(request('a', 1)),
+            Arrives(request('b', 3)),
+            Arrives(request('c', 1)),
+            TimePasses,
+            OldestEnds,
+            TimePasses,
+            OldestEnds,
+            TimePasses,
+            OldestEnds,
+        ],
+        &[
+            Runs(request('a', 1)),
+            Runs(request('a', 1)),
+            Waits(request('b', 3)),
+            Runs(request('c', 1)),
+            Runs(request('b', 3)),
+        ],
+    );
 
     // A request that needs more seats than the level has runs alone.
-    check(THREE, 2, "a9 b1 . -", "a9+ b1? b1+");
-    check(THREE, 2, "a1 b9 . -", "a1+ b9? b9+");
+    check(
+        THREE,
+        2,
+        &[
+            Arrives(request('a', 9)),
+            Arrives(request('b', 1)),
+            TimePasses,
+            OldestEnds,
+        ],
+        &[
+            Runs(request('a', 9)),
+            Waits(request('b', 1)),
+            Runs(request('b', 1)),
+        ],
+    );
+
+    check(
+        THREE,
+        2,
+        &[
+            Arrives(request('a', 1)),
+            Arrives(request('b', 9)),
+            TimePasses,
+            OldestEnds,
+        ],
+        &[
+            Runs(request('a', 1)),
+            Waits(request('b', 9)),
+            Runs(request('b', 9)),
+        ],
+    );
 }
 
 #[test]
 fn seats_stay_held_while_watches_are_notified() {
-    check(THREE, 3, "a1/3 b1 . - . . c1", "a1/3+ b1? b1+ c1+");
+    check(
+        THREE,
+        3,
+        &[
+            Arrives(request('a', 1).afterwards(3)),
+            Arrives(request('b', 1)),
+            TimePasses,
+            OldestEnds,
+            TimePasses,
+            TimePasses,
+            Arrives(request('c', 1)),
+        ],
+        &[
+            Runs(request('a', 1).afterwards(3)),
+            Waits(request('b', 1)),
+            Runs(request('b', 1)),
+            Runs(request('c', 1)),
+        ],
+    );
 
     // The larger number of seats is held in both phases.
-    check(THREE, 4, "a2/1 b1 c2 -", "a2/1+ b1+ c2?");
-    check(None, 2, "a1/2 - b1 . . b1", "a1/2+ b1! b1+");
+    check(
+        THREE,
+        4,
+        &[
+            Arrives(request('a', 2).afterwards(1)),
+            Arrives(request('b', 1)),
+            Arrives(request('c', 2)),
+            OldestEnds,
+        ],
+        &[
+            Runs(request('a', 2).afterwards(1)),
+            Runs(request('b', 1)),
+            Waits(request('c', 2)),
+        ],
+    );
+
+    check(
+        None,
+        2,
+        &[
+            Arrives(request('a', 1).afterwards(2)),
+            OldestEnds,
+            Arrives(request('b', 1)),
+            TimePasses,
+            TimePasses,
+            Arrives(request('b', 1)),
+        ],
+        &[
+            Runs(request('a', 1).afterwards(2)),
+            Rejected(request('b', 1)),
+            Runs(request('b', 1)),
+        ],
+    );
 }
 
 #[test]

@@ -269,7 +269,7 @@ mod tests {
         object
     }
 
-    /// Lists the repairs 61 seconds after all objects were created: `-IP` is deleted, `+IP` is created.
+    /// Lists the repairs 61 seconds after all objects were created.
     fn check(services: &[Tree], addresses: &[Tree], want: &str, reason: &str) {
         let now: Timestamp = "2026-01-01T00:01:01Z".parse().expect("a time");
         let repairs = plan(services, addresses, now);
@@ -277,14 +277,14 @@ mod tests {
         let words = repairs.iter().flat_map(|repair| {
             let removed = repair
                 .removed()
-                .map(|old| format!("-{}", str_at(old, "metadata.name")));
+                .map(|old| format!("delete {}", str_at(old, "metadata.name")));
 
             removed
                 .into_iter()
-                .chain(repair.made().map(|(_, ip)| format!("+{ip}")))
+                .chain(repair.made().map(|(_, ip)| format!("create {ip}")))
         });
 
-        assert_eq!(words.collect::<Vec<_>>().join(" "), want);
+        assert_eq!(words.collect::<Vec<_>>().join(", "), want);
         assert_eq!(repairs.first().map_or("", |repair| repair.note().reason), reason);
     }
 
@@ -299,18 +299,23 @@ mod tests {
     #[test]
     fn missing_and_foreign_objects_are_created_again() {
         let services = [service("s", "10.0.0.1")];
-        check(&services, &[], "+10.0.0.1", "ClusterIPNotAllocated");
+        check(&services, &[], "create 10.0.0.1", "ClusterIPNotAllocated");
 
         check(
             &services,
             &[address("10.0.0.1", "gone")],
-            "-10.0.0.1 +10.0.0.1",
+            "delete 10.0.0.1, create 10.0.0.1",
             "ClusterIPNotAllocated",
         );
 
         let mut bare = address("10.0.0.1", "s");
         bare["metadata"]["labels"] = json!({});
-        check(&services, &[bare], "-10.0.0.1 +10.0.0.1", "ClusterIPNotAllocated");
+        check(
+            &services,
+            &[bare],
+            "delete 10.0.0.1, create 10.0.0.1",
+            "ClusterIPNotAllocated",
+        );
         let both = [service("s", "10.0.0.1"), service("t", "10.0.0.1")];
         check(&both, &[address("10.0.0.1", "t")], "", "");
     }
@@ -320,14 +325,14 @@ mod tests {
         check(
             &[],
             &[address("10.0.0.1", "gone")],
-            "-10.0.0.1",
+            "delete 10.0.0.1",
             "IPAddressNotAllocated",
         );
 
         check(
             &[service("s", "10.0.0.2")],
             &[address("10.0.0.2", "s"), address("10.0.0.1", "s")],
-            "-10.0.0.1",
+            "delete 10.0.0.1",
             "IPAddressWrongReference",
         );
 
@@ -336,6 +341,6 @@ mod tests {
         check(&[], &[young], "", "");
         let mut odd = address("10.0.0.1", "s");
         odd["spec"]["parentRef"]["resource"] = "pods".into();
-        check(&[], &[odd], "-10.0.0.1", "IPAddressNotAllocated");
+        check(&[], &[odd], "delete 10.0.0.1", "IPAddressNotAllocated");
     }
 }

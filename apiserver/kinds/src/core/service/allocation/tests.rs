@@ -2,8 +2,7 @@
 
 use super::*;
 
-/// Formats the needs: `v4:any` or `v6:<ip>` for addresses, `#0,1:any` for node ports with the indexes of the
-/// ports, `health:any`.
+/// Describes the needs in words. A node port is listed with the indexes of the ports that share it.
 fn needs(new: &Value, old: Option<&Value>, families: &[ServiceIpFamily]) -> Result<String, Vec<String>> {
     let mut new = new.clone();
 
@@ -16,24 +15,31 @@ fn needs(new: &Value, old: Option<&Value>, families: &[ServiceIpFamily]) -> Resu
     let mut parts: Vec<String> = Vec::new();
 
     for need in needs.addresses {
-        parts.push(format!("{}:{}", &need.family.as_str()[2..], any(need.requested)));
+        parts.push(format!(
+            "{} address {}",
+            need.family.as_str(),
+            any(need.requested)
+        ));
     }
 
     for need in needs.node_ports {
         let indexes: Vec<String> = need.indexes.iter().map(ToString::to_string).collect();
 
         parts.push(format!(
-            "#{}:{}",
-            indexes.join(","),
-            any(need.requested.map(|port| port.to_string()))
+            "node port {} for ports[{}]",
+            any(need.requested.map(|port| port.to_string())),
+            indexes.join(",")
         ));
     }
 
     if let Some(port) = needs.health_check {
-        parts.push(format!("health:{}", any(port.map(|port| port.to_string()))));
+        parts.push(format!(
+            "health check port {}",
+            any(port.map(|port| port.to_string()))
+        ));
     }
 
-    Ok(parts.join(" "))
+    Ok(parts.join(", "))
 }
 
 fn check(new: Value, old: Option<Value>, families: &[ServiceIpFamily], expected: &str) {
@@ -42,48 +48,58 @@ fn check(new: Value, old: Option<Value>, families: &[ServiceIpFamily], expected:
     assert_eq!(result.unwrap_or_else(|errors| errors.join("; ")), expected);
 }
 
-const ONE: &[ServiceIpFamily] = &[ServiceIpFamily::V4];
-const TWO: &[ServiceIpFamily] = &[ServiceIpFamily::V4, ServiceIpFamily::V6];
+const SINGLE_STACK: &[ServiceIpFamily] = &[ServiceIpFamily::V4];
+const DUAL_STACK: &[ServiceIpFamily] = &[ServiceIpFamily::V4, ServiceIpFamily::V6];
 
 #[test]
 fn a_new_service_needs_an_address_of_each_family() {
-    check(json!({"type": "ClusterIP"}), None, ONE, "v4:any");
+    check(
+        json!({"type": "ClusterIP"}),
+        None,
+        SINGLE_STACK,
+        "IPv4 address any",
+    );
 
     check(
         json!({"type": "ClusterIP", "clusterIP": "10.0.0.1"}),
         None,
-        ONE,
-        "v4:10.0.0.1",
+        SINGLE_STACK,
+        "IPv4 address 10.0.0.1",
     );
 
-    check(json!({"type": "ClusterIP", "clusterIP": "None"}), None, ONE, "");
-    check(json!({"type": "ExternalName"}), None, ONE, "");
+    check(
+        json!({"type": "ClusterIP", "clusterIP": "None"}),
+        None,
+        SINGLE_STACK,
+        "",
+    );
+    check(json!({"type": "ExternalName"}), None, SINGLE_STACK, "");
 
     check(
         json!({"type": "ClusterIP", "ipFamilyPolicy": "PreferDualStack"}),
         None,
-        ONE,
-        "v4:any",
+        SINGLE_STACK,
+        "IPv4 address any",
     );
 
     check(
         json!({"type": "ClusterIP", "ipFamilyPolicy": "PreferDualStack"}),
         None,
-        TWO,
-        "v4:any v6:any",
+        DUAL_STACK,
+        "IPv4 address any, IPv6 address any",
     );
 
     check(
         json!({"type": "ClusterIP", "ipFamilyPolicy": "RequireDualStack", "ipFamilies": ["IPv6"]}),
         None,
-        TWO,
-        "v6:any v4:any",
+        DUAL_STACK,
+        "IPv6 address any, IPv4 address any",
     );
 
     check(
         json!({"type": "ClusterIP", "clusterIP": "fd00::1"}),
         None,
-        ONE,
+        SINGLE_STACK,
         "spec.clusterIPs[0]: Invalid value: [\"fd00::1\"]: IPv6 is not configured on this cluster",
     );
 }
@@ -95,22 +111,22 @@ fn ports_of_one_number_share_a_node_port() {
     check(
         ports(json!([{"port": 80}, {"port": 81}])),
         None,
-        ONE,
-        "v4:10.0.0.1 #0:any #1:any",
+        SINGLE_STACK,
+        "IPv4 address 10.0.0.1, node port any for ports[0], node port any for ports[1]",
     );
 
     check(
         ports(json!([{"port": 53}, {"port": 53, "nodePort": 30001}])),
         None,
-        ONE,
-        "v4:10.0.0.1 #0,1:30001",
+        SINGLE_STACK,
+        "IPv4 address 10.0.0.1, node port 30001 for ports[0,1]",
     );
 
     check(
         ports(json!([{"port": 53, "nodePort": 30001}, {"port": 53, "nodePort": 30002}])),
         None,
-        ONE,
-        "v4:10.0.0.1 #0:30001 #1:30002",
+        SINGLE_STACK,
+        "IPv4 address 10.0.0.1, node port 30001 for ports[0], node port 30002 for ports[1]",
     );
 }
 
@@ -119,7 +135,12 @@ fn a_load_balancer_with_local_traffic_policy_needs_a_health_check() {
     let spec = json!({"type": "LoadBalancer", "clusterIP": "10.0.0.1", "allocateLoadBalancerNodePorts": false,
         "externalTrafficPolicy": "Local", "ports": [{"port": 80}]});
 
-    check(spec, None, ONE, "v4:10.0.0.1 health:any");
+    check(
+        spec,
+        None,
+        SINGLE_STACK,
+        "IPv4 address 10.0.0.1, health check port any",
+    );
 }
 
 #[test]
@@ -130,29 +151,29 @@ fn an_update_keeps_allocated_values() {
     check(
         json!({"type": "NodePort", "ports": [{"name": "a", "port": 81}]}),
         Some(old.clone()),
-        ONE,
+        SINGLE_STACK,
         "",
     );
 
     check(
         json!({"type": "NodePort", "ports": [{"name": "b", "port": 81}]}),
         Some(old.clone()),
-        ONE,
-        "#0:any",
+        SINGLE_STACK,
+        "node port any for ports[0]",
     );
 
     check(
         json!({"type": "NodePort", "ports": [{"port": 1, "nodePort": 5, "protocol": "UDP"}, {"port": 2, "nodePort": 5, "protocol": "UDP"}]}),
         Some(old.clone()),
-        ONE,
+        SINGLE_STACK,
         "duplicate nodePort: {UDP 5}",
     );
 
     check(
         json!({"type": "ClusterIP", "ipFamilyPolicy": "RequireDualStack"}),
         Some(old.clone()),
-        TWO,
-        "v6:any",
+        DUAL_STACK,
+        "IPv6 address any",
     );
 
     let released = released(
