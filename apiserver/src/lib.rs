@@ -1,7 +1,7 @@
 //! The Kubernetes API server.
 //!
 //! Serves the API over HTTPS and, without network, to components in this process. Controllers and the node agent are in
-//! other crates.
+//! other crates. A program builds an [`ApiServer`] from an [`ApiServerConfig`] and a store.
 //!
 //! A request passes through four folders:
 //!
@@ -14,6 +14,15 @@
 //!
 //! A folder imports only folders that follow it in this list: `server`, `handlers`, `state`, `filters`, `remote`,
 //! `resources`.
+//!
+//! Start to read at `server/chain.rs`, and follow a create into `handlers/registry/create.rs`.
+//!
+//! The rules that need no server are in the crates beside this one: `kinds` (validation of each kind), `schema` (decoding,
+//! patches and field ownership), `access` (users and permissions), `cel-k8s` (expressions) and `restoration` (objects that are
+//! brought back).
+//!
+//! Three modules serve other components: [`signing`] parses certificate requests for the controllers, [`transfer`] converts
+//! objects for import and export, and [`untrusted`] exposes parsers to the fuzzers.
 //!
 //! Upstream: `cmd/kube-apiserver/app`, `pkg/controlplane`.
 

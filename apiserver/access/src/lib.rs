@@ -1,8 +1,18 @@
 //! Authentication, authorization, certificates, tokens and encryption at rest.
 //!
-//! [`authn`] determines the user of a request. [`rbac`] and [`node`] determine whether that user may do what the
-//! request asks for, and [`bootstrap`] defines the permissions of a new cluster. [`escalation`] keeps users from
-//! granting more than they have. [`pki`] issues certificates, [`tokens`] signs and verifies tokens, and [`seal`] encrypts Secrets.
+//! | Module | Purpose |
+//! |---|---|
+//! | [`authn`] | Finds the user of a request, a [`UserInfo`]. |
+//! | [`rbac`], [`node`] | Decide whether a user or a node may make a request. |
+//! | [`escalation`] | Keeps users from granting more permissions than they have. |
+//! | [`bootstrap`] | Defines the roles and bindings of a new cluster. |
+//! | [`pki`] | Issues certificates. |
+//! | [`tokens`] | Signs and verifies the tokens of service accounts. |
+//! | [`credential_uses`] | Records which clients still use an old authority or key. |
+//! | [`seal`] | Encrypts Secrets and other stored objects. |
+//! | [`private_file`], [`text_file`] | Write files with keys, and read the files that people write. |
+//!
+//! Start at [`authn::Authenticator`] for the user of a request, and at [`AuthorizerChain`] for its permissions.
 //!
 //! This crate neither reads the store nor answers requests. State is passed in as pinned views and traits, time and
 //! randomness as arguments.

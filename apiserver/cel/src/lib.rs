@@ -1,6 +1,6 @@
 //! CEL (Common Expression Language) with the types, functions, costs and error texts of kube-apiserver 1.36.
 //!
-//! Create an [`CelEnvironment`] for each use of expressions, compile each expression once, keep the [`Program`],
+//! Create a [`CelEnvironment`] for each use of expressions, compile each expression once, keep the [`Program`],
 //! and evaluate it with a cost limit. Values borrow from the JSON objects. The crate has no effects: it reads no files, no clock
 //! and no network. The caller provides the answers of the authorizer ([`CelAuthorizer`]) and values that are expensive to
 //! calculate ([`ComputedFields`]).
@@ -8,20 +8,22 @@
 //! ```
 //! use std::sync::Arc;
 //!
-//! use cel_k8s::{Environment, Schema, Value, Variables, limits};
+//! use cel_k8s::{CelEnvironment, CelValue, DeclType, Variables, limits};
 //! use json_tree::json;
 //!
 //! // A rule of a custom resource.
 //! let schema = json!({"type": "object", "properties": {"replicas": {"type": "integer"}}});
-//! let schema = Arc::new(Schema::from_openapi(&schema, true).unwrap());
-//! let environment = Environment::for_rules(schema.clone(), false);
+//! let is_resource = true;
+//! let schema = Arc::new(DeclType::from_openapi(&schema, is_resource).unwrap());
+//! let optional_old_self = false;
+//! let environment = CelEnvironment::for_rules(schema.clone(), optional_old_self);
 //! let program = environment.compile("self.replicas <= 5").unwrap();
 //! assert!(program.cost_max() <= limits::RULE_ESTIMATE);
 //!
 //! let object = json!({"replicas": 7});
-//! let variables = Variables::new().with("self", Value::typed(&object, &schema).unwrap());
+//! let variables = Variables::new().with("self", CelValue::typed(&object, &schema).unwrap());
 //! let evaluation = program.evaluate(&variables, limits::EXPRESSION);
-//! assert!(matches!(evaluation.result, Ok(Value::Bool(false))));
+//! assert!(matches!(evaluation.result, Ok(CelValue::Bool(false))));
 //! assert_eq!(evaluation.cost, 3);
 //!
 //! // Errors are upstream's.
@@ -29,11 +31,14 @@
 //! assert!(error.to_string().starts_with("compilation failed: ERROR: <input>:1:5: undefined field 'size'"));
 //!
 //! // A match condition: objects have no schema.
-//! let program = Environment::for_admission().compile("object.metadata.name != 'x'").unwrap();
+//! let program = CelEnvironment::for_admission().compile("object.metadata.name != 'x'").unwrap();
 //! let object = json!({"metadata": {"name": "web"}});
-//! let evaluation = program.evaluate(&Variables::new().with("object", Value::json(&object)), limits::EXPRESSION);
-//! assert!(matches!(evaluation.result, Ok(Value::Bool(true))));
+//! let evaluation = program.evaluate(&Variables::new().with("object", CelValue::json(&object)), limits::EXPRESSION);
+//! assert!(matches!(evaluation.result, Ok(CelValue::Bool(true))));
 //! ```
+//!
+//! Compilation passes through `lexer`, `parser` with `macros`, `checker`, `estimate` for the highest cost, and `plan`. `eval`
+//! runs the result, and calls the functions in `library`. Start to read at `environment` and `program`.
 //!
 //! Upstream: `k8s.io/apiserver/pkg/cel`, `github.com/google/cel-go/cel`.
 

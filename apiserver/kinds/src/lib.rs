@@ -4,6 +4,10 @@
 //! upstream's texts. It also defines the Table columns, the selectable fields and how the kind is deleted. [`write`] calls
 //! its methods in the right order for a create or an update.
 //!
+//! Each API group has a module, such as [`apps`], and [`strategy`] finds the strategy of a resource. The strategies share
+//! [`field`] (errors), [`meta`] and [`names`] (metadata), [`columns`] (Tables), [`deletion`] and [`gates`]. Start at
+//! [`Strategy`], and then read `core/configmap.rs`, which is one of the smallest.
+//!
 //! This crate uses no clock, randomness, store or HTTP. The time is an argument, and the caller allocates addresses and ports.
 //!
 //! Upstream: `pkg/registry`, `pkg/apis`.
@@ -75,21 +79,21 @@ pub trait Strategy: Send + Sync {
     }
 
     /// Sets the defaults that depend on other fields. It runs after the static defaults of the schema, on writes and on reads.
-    fn default(&self, _obj: &mut Tree) {}
+    fn default(&self, _object: &mut Tree) {}
 
     /// Like [`Self::default`], for an update of the status. A kind that then restores the spec may leave out its defaults.
-    fn default_status(&self, obj: &mut Tree) {
-        self.default(obj);
+    fn default_status(&self, object: &mut Tree) {
+        self.default(object);
     }
 
     /// Sets the defaults that depend on the result of the preparation. Upstream sets them when it reads the stored object.
-    fn settle(&self, _obj: &mut Tree) {}
+    fn settle(&self, _object: &mut Tree) {}
 
     /// Drops or sets the fields that a client may not choose in a create, such as the status. It runs before validation.
-    fn prepare_create(&self, _obj: &mut Tree) {}
+    fn prepare_create(&self, _object: &mut Tree) {}
 
     /// Runs after [`Self::prepare_create`] if the client has sent no labels, so that all labels come from defaults.
-    fn inherit_labels(&self, _obj: &mut Tree) {}
+    fn inherit_labels(&self, _object: &mut Tree) {}
 
     /// Copies from `old` the fields that an update of this subresource may not change.
     fn prepare_update(&self, _sub: Subresource, _new: &mut Tree, _old: &Tree) {}
@@ -98,12 +102,12 @@ pub trait Strategy: Send + Sync {
     fn stamp(&self, _sub: Subresource, _new: &mut Tree, _old: Option<&Tree>, _now: &str) {}
 
     /// Returns the message if a create is a bad request. This check comes before all others.
-    fn bad_request(&self, _obj: &Tree) -> Option<String> {
+    fn bad_request(&self, _object: &Tree) -> Option<String> {
         None
     }
 
     /// Validates a new object, including its metadata.
-    fn validate(&self, obj: &Tree) -> field::FieldErrors;
+    fn validate(&self, object: &Tree) -> field::FieldErrors;
 
     /// Validates an update from `old` to `new`, including the metadata.
     fn validate_update(&self, sub: Subresource, new: &Tree, old: &Tree) -> field::FieldErrors;
@@ -139,12 +143,12 @@ pub trait Strategy: Send + Sync {
     }
 
     /// The cells of one Table row, in the order of [`Strategy::columns`]. The object is in its stored shape.
-    fn row(&self, obj: &Tree, _now: jiff::Timestamp) -> Vec<Tree> {
-        columns::plain_row(obj)
+    fn row(&self, object: &Tree, _now: jiff::Timestamp) -> Vec<Tree> {
+        columns::plain_row(object)
     }
 
     /// Conditions of one Table row, such as `Completed` of a finished pod.
-    fn row_conditions(&self, _obj: &Tree) -> Vec<Tree> {
+    fn row_conditions(&self, _object: &Tree) -> Vec<Tree> {
         Vec::new()
     }
 
@@ -159,11 +163,11 @@ pub trait Strategy: Send + Sync {
             || (field == "metadata.namespace" && self.resource().namespaced)
             || self.selectable().contains(&field);
 
-        is_known.then_some(field)
+        if is_known { Some(field) } else { None }
     }
 
     /// The values of the selectable fields of a stored object (without the metadata fields), by their stored names.
-    fn attributes(&self, _obj: &Tree) -> Vec<(&str, String)> {
+    fn attributes(&self, _object: &Tree) -> Vec<(&str, String)> {
         Vec::new()
     }
 
@@ -183,7 +187,7 @@ pub trait Strategy: Send + Sync {
     }
 
     /// The grace period of a deletion in seconds, or `None` if the kind does not support graceful deletion.
-    fn graceful_period(&self, _obj: &Tree, _requested: Option<i64>) -> Option<i64> {
+    fn graceful_period(&self, _object: &Tree, _requested: Option<i64>) -> Option<i64> {
         None
     }
 
@@ -203,8 +207,8 @@ pub trait Strategy: Send + Sync {
     }
 
     /// Converts an object to the form that is stored. Only kinds that two groups or versions share change it.
-    fn to_stored(&self, obj: Tree) -> Tree {
-        obj
+    fn to_stored(&self, object: Tree) -> Tree {
+        object
     }
 
     /// Returns the error message if an object that is stored in this version cannot be read.
@@ -232,11 +236,9 @@ pub trait Strategy: Send + Sync {
 /// The strategy of a resource, by its plural name without subresource.
 pub fn strategy(group: &str, version: &str, plural: &str) -> Option<&'static dyn Strategy> {
     let key = (group.to_owned(), version.to_owned(), plural.to_owned());
+    let index = *REGISTRY.by_resource.get(&key)?;
 
-    REGISTRY
-        .by_resource
-        .get(&key)
-        .map(|&index| REGISTRY.strategies[index])
+    Some(REGISTRY.strategies[index])
 }
 
 /// Every strategy, in the order of the resource table.
@@ -274,30 +276,22 @@ static REGISTRY: LazyLock<StrategyRegistry> = LazyLock::new(|| {
     strategies.extend(networking::strategies());
     strategies.extend(resource_claims::strategies());
     strategies.extend(gates::promoted::strategies());
+
     strategies.sort_by_key(|strategy| strategy.resource().position);
 
-    let by_resource = strategies
-        .iter()
-        .enumerate()
-        .map(|(index, strategy)| {
-            let resource = strategy.resource();
+    let mut by_resource = HashMap::with_capacity(strategies.len());
 
-            (
-                (
-                    resource.group.clone(),
-                    resource.version.clone(),
-                    resource.plural.clone(),
-                ),
-                index,
-            )
-        })
-        .collect::<HashMap<_, _>>();
+    for (index, strategy) in strategies.iter().enumerate() {
+        let resource = strategy.resource();
+        let key = (
+            resource.group.clone(),
+            resource.version.clone(),
+            resource.plural.clone(),
+        );
 
-    assert_eq!(
-        by_resource.len(),
-        strategies.len(),
-        "two strategies claim one resource"
-    );
+        let previous = by_resource.insert(key, index);
+        assert!(previous.is_none(), "two strategies claim one resource");
+    }
 
     StrategyRegistry {
         strategies,

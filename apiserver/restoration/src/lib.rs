@@ -2,6 +2,9 @@
 //! one, and return what to write and what the user must know. They write nothing themselves.
 //! docs/decisions/0015-bringing-objects-back.md has the reasons.
 //!
+//! Start at [`plan`], which turns a [`RestorationRequest`] into a [`RestorationPlan`]. `state` and `lookups` read the two states,
+//! and each other module adds its rules to the planner:
+//!
 //! | Module | Decides |
 //! |---|---|
 //! | `sequence` | the order of the rules |
@@ -146,6 +149,7 @@ pub fn plan(request: RestorationRequest<'_>) -> Result<RestorationPlan, Restorat
 
     planner.follow_dependents();
     planner.announce();
+
     Ok(planner.finish())
 }
 
@@ -216,7 +220,8 @@ impl RestorationPlanner<'_> {
     /// The object as it is once the plan is written.
     fn after(&self, key: &Key) -> Option<Value> {
         match self.plan.decisions.get(key) {
-            Some(ObjectDecision::Write(object)) => object.clone().or_else(|| self.request.then.get(key)),
+            Some(ObjectDecision::Write(Some(object))) => Some(object.clone()),
+            Some(ObjectDecision::Write(None)) => self.request.then.get(key),
             Some(ObjectDecision::Delete | ObjectDecision::Collect) => None,
             Some(ObjectDecision::Keep) | None => self.request.now.get(key),
         }
@@ -225,11 +230,12 @@ impl RestorationPlanner<'_> {
     /// The uid that the object has once the plan is written. An undeleted object counts with its earlier one.
     fn uid_after(&self, key: &Key) -> Option<&str> {
         match self.plan.decisions.get(key) {
-            Some(ObjectDecision::Write(_)) if self.request.way != RestoreMode::Revert => self
-                .uids
-                .get(key)
-                .map(String::as_str)
-                .or_else(|| self.request.then.uid(key)),
+            Some(ObjectDecision::Write(_)) if self.request.way != RestoreMode::Revert => {
+                match self.uids.get(key) {
+                    Some(new_uid) => Some(new_uid.as_str()),
+                    None => self.request.then.uid(key),
+                }
+            }
             Some(ObjectDecision::Delete | ObjectDecision::Collect) => None,
             _ => self.request.now.uid(key),
         }
@@ -237,10 +243,11 @@ impl RestorationPlanner<'_> {
 
     /// Whether the present object is deleted, or replaced by one with another uid.
     fn goes(&self, key: &Key) -> bool {
-        self.request
-            .now
-            .uid(key)
-            .is_some_and(|uid| self.uid_after(key) != Some(uid))
+        let Some(present_uid) = self.request.now.uid(key) else {
+            return false;
+        };
+
+        self.uid_after(key) != Some(present_uid)
     }
 
     /// A step, and how an object that was left out comes back afterwards. A namespace cannot be undeleted twice.

@@ -4,6 +4,19 @@
 //! kinds come from the tables of the `k8s` crate, those of custom kinds from their definitions. All functions of this
 //! crate take a schema and a tree. They do not read the clock, use randomness or do I/O.
 //!
+//! | Module | Purpose |
+//! |---|---|
+//! | [`decode`], [`protobuf`] | Read the body of a request into a tree. [`protobuf`] also writes trees. |
+//! | [`mod@default`] | Sets the defaults that are part of a schema. |
+//! | [`patch`] | Applies JSON patches, merge patches and strategic merge patches. |
+//! | [`fields`] | Tracks the managers of fields, and implements server-side apply. |
+//! | [`selectors`] | Parses and matches label and field selectors. |
+//! | [`structural`] | Reads the schemas of custom resources, and prunes their objects. |
+//! | [`openapi`] | Builds the OpenAPI documents. |
+//! | [`intstr`] | Reads values that are a number or a percentage. |
+//!
+//! Start at [`Schema`], and then read [`decode`]. [`kind`] returns the schema of a built-in kind.
+//!
 //! Upstream: `k8s.io/apimachinery/pkg/runtime`.
 
 pub mod decode;
