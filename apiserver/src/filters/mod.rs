@@ -6,8 +6,8 @@
 //! 4. [`authorization`] provides the roles and webhooks that decide whether the user may make the request.
 //! 5. [`bodies`] reads the body, and waits until there is memory for its trees.
 //!
-//! [`metrics`] and [`traces`] measure the request. [`scans`] limits its reads of the history, and [`parties`] has the means by
-//! which all steps share what is limited. No filter imports `state` or a handler.
+//! [`metrics`] and [`traces`] measure the request. [`scans`] limits its reads of the history, and [`parties`] divides limited
+//! resources among the users. No filter imports `state` or a handler.
 //!
 //! Upstream: `k8s.io/apiserver/pkg/endpoints/filters`, `k8s.io/apiserver/pkg/server/filters`.
 

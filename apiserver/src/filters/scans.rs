@@ -50,19 +50,18 @@ impl ScanLimiter {
     /// Waits for a thread, and runs `work` on it. Returns `None` after a panic.
     pub(crate) async fn run<T: Send + 'static>(
         &self,
-        ScanRequester {
-            party,
-            is_administrator,
-            memory,
-        }: ScanRequester<'_>,
+        requester: ScanRequester<'_>,
         work: impl FnOnce(Arc<ScanBudget>) -> ApiResult<T> + Send + 'static,
     ) -> Option<ApiResult<T>> {
-        let (slots, divisor) = match is_administrator {
-            true => (&self.administrators, ADMINISTRATOR_DIVISOR),
-            false => (&self.tenants, TENANT_DIVISOR),
+        let (slots, divisor) = if requester.is_administrator {
+            (&self.administrators, ADMINISTRATOR_DIVISOR)
+        } else {
+            (&self.tenants, TENANT_DIVISOR)
         };
 
-        let turn = slots.take(party).await;
+        let turn = slots.take(requester.party).await;
+
+        // A blocking task cannot be aborted, so the scan learns through its budget that this future was dropped.
         let abandoned = CancellationToken::new();
         let _abandoning = abandoned.clone().drop_guard();
 
@@ -70,14 +69,18 @@ impl ScanLimiter {
             abandoned,
             kept_bytes: AtomicUsize::new(0),
             kept_bytes_max: self.memory_bytes / divisor,
-            memory,
+            memory: requester.memory,
             refusal: OnceLock::new(),
         });
 
         let scanning = tokio::task::spawn_blocking(move || {
             let _turn = turn;
             let result = panics::contain("request", "scan", || work(budget.clone()))?;
-            Some(budget.refusal.get().cloned().map_or(result, Err))
+
+            match budget.refusal.get() {
+                Some(refusal) => Some(Err(refusal.clone())),
+                None => Some(result),
+            }
         });
 
         scanning.await.ok().flatten()
@@ -105,10 +108,13 @@ impl ScanBudget {
             )));
         }
 
-        self.memory
-            .as_ref()
-            .filter(|_| more > 0)
-            .map_or(Ok(()), |memory| memory.keep(kept_bytes))
+        if more > 0
+            && let Some(memory) = &self.memory
+        {
+            memory.keep(kept_bytes)?;
+        }
+
+        Ok(())
     }
 }
 

@@ -65,7 +65,13 @@ struct KnownSessions {
 struct SessionState {
     user: String,
     ends: Timestamp,
-    is_signed_out: bool,
+    status: SessionStatus,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum SessionStatus {
+    Active,
+    SignedOut,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -141,17 +147,17 @@ impl WebSessions {
             return Err(SignInError::TooMany);
         }
 
-        known.insert(&session, false, now);
+        known.insert(&session, SessionStatus::Active, now);
         Ok(session)
     }
 
     /// The token of a session that [`Self::begin`] or [`Self::resume`] has returned.
     pub(crate) fn token(&self, session: &WebSession) -> String {
-        format!(
-            "{PREFIX}{}",
-            self.sealed(TOKEN, session)
-                .expect("the key has opened the session")
-        )
+        let sealed = self
+            .sealed(TOKEN, session)
+            .expect("the key has opened the session");
+
+        format!("{PREFIX}{sealed}")
     }
 
     /// If a request has the token of a session, replaces it with the credential of that session.
@@ -177,20 +183,16 @@ impl WebSessions {
 
         let session = self.opened(TOKEN, token.strip_prefix(PREFIX)?.as_bytes(), now)?;
 
-        if self
-            .known()
-            .get(&session)
-            .is_some_and(|known| known.is_signed_out)
+        if let Some(known) = self.known().get(&session)
+            && known.status == SessionStatus::SignedOut
         {
             return None;
         }
 
-        let original = session
-            .authorization
-            .as_deref()
-            .map(HeaderValue::from_str)
-            .transpose()
-            .ok()?;
+        let original = match &session.authorization {
+            Some(header) => Some(HeaderValue::from_str(header).ok()?),
+            None => None,
+        };
 
         authn::strip(headers);
 
@@ -207,7 +209,7 @@ impl WebSessions {
 
     /// Refuses the tokens of a session on this server.
     pub(crate) fn end(&self, session: &WebSession, now: Timestamp) {
-        self.known().insert(session, true, now);
+        self.known().insert(session, SessionStatus::SignedOut, now);
     }
 
     /// Ends all sessions if the number has changed, because some may have begun with a certificate of a retired authority.
@@ -221,23 +223,27 @@ impl WebSessions {
             retired => format!("kontiki web session {retired}"),
         };
 
-        Some(Keyring::derived(
-            self.signer.key()?.to_pem().ok()?.as_bytes(),
-            &purpose,
-        ))
+        let signing_key = self.signer.key()?.to_pem().ok()?;
+        Some(Keyring::derived(signing_key.as_bytes(), &purpose))
     }
 
-    fn sealed(&self, bond: AssociatedData<'_>, session: &WebSession) -> Option<String> {
+    fn sealed(&self, purpose: AssociatedData<'_>, session: &WebSession) -> Option<String> {
         let plain = serde_json::to_vec(session).expect("texts and numbers");
-        Some(URL_SAFE_NO_PAD.encode(self.key()?.seal(bond, &plain, &mut OsRandom)))
+        let sealed = self.key()?.seal(purpose, &plain, &mut OsRandom);
+        Some(URL_SAFE_NO_PAD.encode(sealed))
     }
 
-    fn opened(&self, bond: AssociatedData<'_>, text: &[u8], now: Timestamp) -> Option<WebSession> {
-        let plain = self.key()?.open(bond, &URL_SAFE_NO_PAD.decode(text).ok()?).ok()?;
+    fn opened(&self, purpose: AssociatedData<'_>, text: &[u8], now: Timestamp) -> Option<WebSession> {
+        let keyring = self.key()?;
+        let sealed = URL_SAFE_NO_PAD.decode(text).ok()?;
+        let plain = keyring.open(purpose, &sealed).ok()?;
+        let session: WebSession = serde_json::from_slice(&plain).ok()?;
 
-        serde_json::from_slice(&plain)
-            .ok()
-            .filter(|session: &WebSession| session.ends > now)
+        if session.ends <= now {
+            return None;
+        }
+
+        Some(session)
     }
 
     fn known(&self) -> MutexGuard<'_, KnownSessions> {
@@ -269,17 +275,21 @@ impl KnownSessions {
         own.len() < of_party_max && own.values().filter(|known| known.user == user.name).count() < OF_USER_MAX
     }
 
-    fn insert(&mut self, session: &WebSession, is_signed_out: bool, now: Timestamp) {
+    fn insert(&mut self, session: &WebSession, status: SessionStatus, now: Timestamp) {
         self.sweep(now);
 
         let state = SessionState {
             user: session.user.name.clone(),
             ends: session.ends,
-            is_signed_out,
+            status,
         };
 
         let own = self.parties.entry(party(&session.user).to_owned()).or_default();
-        self.count += usize::from(own.insert(session.id.clone(), state).is_none());
+        let previous = own.insert(session.id.clone(), state);
+
+        if previous.is_none() {
+            self.count += 1;
+        }
     }
 
     /// Removes the sessions that have ended, once a minute at most.
@@ -288,9 +298,9 @@ impl KnownSessions {
             return;
         }
 
-        self.parties
-            .values_mut()
-            .for_each(|own| own.retain(|_, known| known.ends > now));
+        for own in self.parties.values_mut() {
+            own.retain(|_, known| known.ends > now);
+        }
 
         self.parties.retain(|_, own| !own.is_empty());
         self.count = self.parties.values().map(HashMap::len).sum();
@@ -382,7 +392,7 @@ mod tests {
 
             known
                 .has_room(&session.user)
-                .then(|| known.insert(&session, false, now))
+                .then(|| known.insert(&session, SessionStatus::Active, now))
                 .is_some()
         };
 

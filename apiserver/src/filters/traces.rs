@@ -23,6 +23,9 @@ const INTERNAL: u8 = 1;
 const SERVER: u8 = 2;
 const ERROR: u8 = 2;
 
+const EXPECTED_URL: &str =
+    "expected the URL of a collector for OTLP over HTTP, such as http://localhost:4318";
+
 /// The receiver of traces.
 #[derive(Clone)]
 pub struct TraceCollector {
@@ -38,7 +41,7 @@ pub(crate) struct RequestTrace {
     parent: String,
     own: String,
     began: Duration,
-    seams: Env,
+    env: Env,
     spans: Mutex<Vec<Tree>>,
 }
 
@@ -61,15 +64,10 @@ impl std::str::FromStr for TraceCollector {
     fn from_str(text: &str) -> Result<Self, String> {
         let base = text.trim_end_matches('/').trim_end_matches("/v1/traces");
 
-        let url = format!("{base}/v1/traces")
-            .parse::<Uri>()
-            .ok()
-            .filter(|url| url.host().is_some_and(|host| !host.is_empty()));
-
-        let url = url.filter(|url| matches!(url.scheme_str(), Some("http" | "https")));
-
-        let url =
-            url.ok_or("expected the URL of a collector for OTLP over HTTP, such as http://localhost:4318")?;
+        let url = match format!("{base}/v1/traces").parse::<Uri>() {
+            Ok(url) if is_http_url(&url) => url,
+            _ => return Err(EXPECTED_URL.to_owned()),
+        };
 
         let https = if url.scheme_str() == Some("https") {
             HttpsClient::new("", None)
@@ -83,6 +81,11 @@ impl std::str::FromStr for TraceCollector {
             sending: Arc::new(Semaphore::new(SENDING_MAX)),
         })
     }
+}
+
+fn is_http_url(url: &Uri) -> bool {
+    let has_host = url.host().is_some_and(|host| !host.is_empty());
+    has_host && matches!(url.scheme_str(), Some("http" | "https"))
 }
 
 impl TraceCollector {
@@ -134,11 +137,8 @@ impl TraceCollector {
     }
 
     async fn post(&self, body: Bytes) -> Result<StatusCode, Box<dyn std::error::Error + Send + Sync>> {
-        Ok(self
-            .https
-            .post(&self.url.to_string(), body, SEND_MAX)
-            .await?
-            .status)
+        let response = self.https.post(&self.url.to_string(), body, SEND_MAX).await?;
+        Ok(response.status)
     }
 }
 
@@ -148,17 +148,17 @@ fn attribute((key, value): &(&str, &str)) -> Tree {
 
 impl RequestTrace {
     /// Begins a trace if the headers ask for one.
-    pub(crate) fn of(headers: &HeaderMap, seams: &Env) -> Option<Arc<Self>> {
+    pub(crate) fn of(headers: &HeaderMap, env: &Env) -> Option<Arc<Self>> {
         let (id, parent) = sampled(headers.get("traceparent")?.to_str().ok()?)?;
-        let own = span_id(seams);
-        let began = seams.clock.now();
+        let own = span_id(env);
+        let began = env.clock.now();
 
         Some(Arc::new(Self {
             id: id.into(),
             parent: parent.into(),
             own,
             began,
-            seams: seams.clone(),
+            env: env.clone(),
             spans: Mutex::default(),
         }))
     }
@@ -167,12 +167,13 @@ impl RequestTrace {
         TraceSpan {
             trace: self.clone(),
             name,
-            began: self.seams.clock.now(),
+            began: self.env.clock.now(),
         }
     }
 
     fn described(&self, name: &str, began: Duration, id: &str, parent: &str) -> Tree {
-        let [began, ended] = [began, self.seams.clock.now()].map(|time| time.as_nanos().to_string());
+        let began = began.as_nanos().to_string();
+        let ended = self.env.clock.now().as_nanos().to_string();
 
         json!({
             "traceId": self.id, "spanId": id, "parentSpanId": parent, "name": name, "kind": INTERNAL,
@@ -187,13 +188,13 @@ impl Drop for TraceSpan {
         let mut spans = trace.spans.lock().expect("no panic while the lock is held");
 
         if spans.len() < SPANS_MAX {
-            spans.push(trace.described(self.name, self.began, &span_id(&trace.seams), &trace.own));
+            spans.push(trace.described(self.name, self.began, &span_id(&trace.env), &trace.own));
         }
     }
 }
 
-fn span_id(seams: &Env) -> String {
-    format!("{:016x}", seams.random.next().max(1))
+fn span_id(env: &Env) -> String {
+    format!("{:016x}", env.random.next().max(1))
 }
 
 /// The ids of the trace and of the client's span, if the header is valid and has the flag `sampled`.
@@ -208,8 +209,18 @@ fn sampled(header: &str) -> Option<(&str, &str)> {
         return None;
     };
 
-    (is_id(id, 32) && is_id(parent, 16) && u8::from_str_radix(flags, 16).ok()? & 1 == 1)
-        .then_some((id, parent))
+    if !is_id(id, 32) || !is_id(parent, 16) {
+        return None;
+    }
+
+    let flags = u8::from_str_radix(flags, 16).ok()?;
+    let is_sampled = flags & 1 == 1;
+
+    if !is_sampled {
+        return None;
+    }
+
+    Some((id, parent))
 }
 
 #[cfg(test)]

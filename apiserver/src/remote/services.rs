@@ -23,7 +23,7 @@ pub(crate) struct EndpointResolver<'a> {
     pub(crate) store: &'a Store,
     pub(crate) codec: &'a StorageCodec,
     pub(crate) catalog: &'a Catalog,
-    pub(crate) seams: &'a Env,
+    pub(crate) env: &'a Env,
     pub(crate) slices: &'a EndpointSliceIndex,
     pub(crate) reach: EgressScope,
 }
@@ -115,7 +115,7 @@ impl EndpointResolver<'_> {
             return Err(format!("no endpoints available for service {}", quote(name)));
         }
 
-        let at = usize::try_from(self.seams.random.next() % serving.len() as u64).unwrap_or(0);
+        let at = usize::try_from(self.env.random.next() % serving.len() as u64).unwrap_or(0);
         serving.rotate_left(at);
         serving.truncate(ATTEMPTS_MAX);
 

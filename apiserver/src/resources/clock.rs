@@ -16,8 +16,8 @@ thread_local! {
 }
 
 /// The current time.
-pub fn now(seams: &Env) -> Timestamp {
-    timestamp(seams.clock.now())
+pub fn now(env: &Env) -> Timestamp {
+    timestamp(env.clock.now())
 }
 
 /// A reading of the clock as a time.
@@ -65,19 +65,19 @@ fn with_second<T>(second: i64, read: impl FnOnce(&str) -> T) -> T {
 }
 
 /// A random UID (version 4).
-pub fn uid(seams: &Env) -> String {
-    String::from(&*uuid(seams).hyphenated().encode_lower(&mut Uuid::encode_buffer()))
+pub fn uid(env: &Env) -> String {
+    String::from(&*uuid(env).hyphenated().encode_lower(&mut Uuid::encode_buffer()))
 }
 
 /// A version 4 uid as a number.
-pub fn uuid(seams: &Env) -> Uuid {
-    let bits = u128::from(seams.random.next()) << 64 | u128::from(seams.random.next());
+pub fn uuid(env: &Env) -> Uuid {
+    let bits = u128::from(env.random.next()) << 64 | u128::from(env.random.next());
     uuid::Builder::from_random_bytes(bits.to_be_bytes()).into_uuid()
 }
 
 /// A random suffix for a generated name.
-pub fn suffix(seams: &Env, length: usize) -> String {
-    let mut bits = seams.random.next();
+pub fn suffix(env: &Env, length: usize) -> String {
+    let mut bits = env.random.next();
     let mut out = String::with_capacity(length);
 
     for _ in 0..length {

@@ -292,6 +292,11 @@ impl From<DefaultsError> for ApiError {
 }
 
 impl ApiError {
+    /// Upstream's error for a request that exceeds its time limit.
+    pub(crate) fn timed_out() -> Self {
+        Self::Timeout("request did not complete within the allotted timeout".into())
+    }
+
     /// The object does not exist.
     pub fn not_found(resource: &GroupResource, name: &str) -> Self {
         Self::NotFound {

@@ -1,6 +1,13 @@
-//! The steps of every request, in order: request info, authentication,
-//! impersonation, seats of a priority level, authorization, dispatch. Every
-//! failure becomes a Status, and a panic becomes one with code 500.
+//! The steps of every request. Each of these functions calls the next one:
+//!
+//! 1. [`answer`] owns the request, and discards the part of its body that no handler has read.
+//! 2. [`serve_and_record`] turns each failure into a Status, and a panic into one with code 500. It finishes the record for
+//!    the audit log and the metrics.
+//! 3. [`authenticate_and_serve`] parses the path, finds the user, and builds the [`RequestContext`].
+//! 4. [`authorize_and_serve`] applies impersonation, waits for the seats of a priority level, authorizes the request, and
+//!    dispatches it to its handler.
+//!
+//! The futures of rare steps are boxed, so that they do not enlarge the future of every request.
 //!
 //! Upstream: `k8s.io/apiserver/pkg/server`, `k8s.io/apiserver/pkg/server/filters`,
 //! `k8s.io/apiserver/pkg/endpoints/filters`.
@@ -11,8 +18,9 @@ use crate::filters::authentication::{
     self, AuthenticatedUser, AuthenticationMethod, ConnectionInfo, RequestOrigin,
 };
 use crate::filters::bodies;
-use crate::filters::flow_control::{self, InitialSeats, RejectedRequest};
+use crate::filters::flow_control::{self, InitialSeats, RejectedRequest, SeatRequester};
 use crate::filters::parties::party;
+use crate::filters::sessions::WebSession;
 use crate::filters::traces::RequestTrace;
 use crate::handlers::connect;
 use crate::handlers::endpoints;
@@ -67,6 +75,9 @@ static AUDIT_ID: HeaderName = HeaderName::from_static("audit-id");
 /// Length limit of audit IDs from clients.
 const AUDIT_ID_MAX: usize = 64;
 
+/// The response of a page outside the chain, with the user that the page has found.
+type OwnPage = BoxFuture<'static, (ApiResponse, Option<UserInfo>)>;
+
 /// The request chain as a function pointer for the shared state. The future is boxed, as it is moved several
 /// times.
 pub(crate) fn boxed(
@@ -93,7 +104,7 @@ pub(super) fn from_network(
 
     Either::Right(bodies::watched(answering).map(|answered| match answered {
         Some(Ok(reply)) => reply,
-        None => reply::failure(&context::panicked(), ""),
+        None => panic_response(),
     }))
 }
 
@@ -117,70 +128,80 @@ async fn answer(
     let (parts, body) = request.into_parts();
     let version = parts.version;
 
-    let mut arrival = IncomingRequest {
+    let mut incoming = IncomingRequest {
         origin,
         link,
         parts,
         body: Some(body),
     };
 
-    let mut reply = recorded(&server, &mut arrival).await;
+    let mut reply = serve_and_record(&server, &mut incoming).await;
 
-    // HTTP/1 cannot skip the rest of a body, so the client must not send another request.
-    if let Some(body) = arrival
-        .body
-        .take()
-        .filter(|body| !http_body::Body::is_end_stream(body))
-        && !Box::pin(bodies::drain(body)).await
-        && version < Version::HTTP_2
+    if let Some(body) = incoming.body.take()
+        && !http_body::Body::is_end_stream(&body)
     {
-        reply
-            .headers_mut()
-            .entry(CONNECTION)
-            .or_insert(HeaderValue::from_static("close"));
+        let is_drained = Box::pin(bodies::drain(body)).await;
+
+        // HTTP/1 cannot skip the rest of a body, so the client must not send another request.
+        if !is_drained && version < Version::HTTP_2 {
+            reply
+                .headers_mut()
+                .entry(CONNECTION)
+                .or_insert(HeaderValue::from_static("close"));
+        }
     }
 
     Ok(reply)
 }
 
-/// Answers a request and records it.
-async fn recorded(server: &Arc<ApiServerState>, arrival: &mut IncomingRequest) -> ApiResponse {
-    let mut audit_id = audit_id(server, &arrival.parts.headers);
-    let accept = context::accept(&arrival.parts.headers);
+/// Contains the panics of all following steps, so that every request gets a response.
+async fn serve_and_record(server: &Arc<ApiServerState>, incoming: &mut IncomingRequest) -> ApiResponse {
+    let mut audit_id = audit_id(server, &incoming.parts.headers);
+    let accept = context::accept(&incoming.parts.headers);
     let warnings = ResponseWarnings::default();
     let mut record = RequestRecord::new(server.clone(), audit_id.clone());
-    let uri = arrival.parts.uri.clone();
+
+    // The following steps borrow the request mutably, while the path is needed for the log.
+    let uri = incoming.parts.uri.clone();
     let path = uri.path();
 
-    if let Some(page) = own_page(server, arrival) {
-        return Box::pin(answer_own(page, arrival, record)).await;
+    if let Some(page) = own_page(server, incoming) {
+        return Box::pin(answer_own(page, incoming, record)).await;
     }
 
     if path.starts_with("/ui") {
-        let page = Box::pin(endpoints::web::page(server, &arrival.parts, arrival.origin.peer));
+        let page = Box::pin(endpoints::web::page(
+            server,
+            &incoming.parts,
+            incoming.origin.peer,
+        ));
 
         match panics::contained("request", path, page).await {
+            Some(Some(reply)) => return reply,
+            // The path is not one of the web page.
             Some(None) => {}
-            page => {
-                return page
-                    .flatten()
-                    .unwrap_or_else(|| reply::failure(&context::panicked(), ""));
-            }
+            None => return panic_response(),
         }
     }
 
     // Log lines written while the request is answered name it, without the query, in which a client may have put a token. The
     // span costs nothing unless debug logs are enabled.
-    let span = tracing::debug_span!("request", method = %arrival.parts.method, path, audit_id = ?audit_id);
+    let span = tracing::debug_span!("request", method = %incoming.parts.method, path, audit_id = ?audit_id);
 
-    let inside = {
-        let checked = pin!(checked(server, arrival, &mut record, &accept, &warnings));
-        panics::contained("request", path, checked.instrument(span.clone())).await
+    let outcome = {
+        let serving = pin!(authenticate_and_serve(
+            server,
+            incoming,
+            &mut record,
+            &accept,
+            &warnings
+        ));
+        panics::contained("request", path, serving.instrument(span.clone())).await
     };
 
-    let panicked = inside.is_none();
+    let panicked = outcome.is_none();
 
-    let (mut reply, failure) = match inside.unwrap_or_else(|| Err(context::panicked())) {
+    let (mut reply, failure) = match outcome.unwrap_or_else(|| Err(context::panicked())) {
         Ok(reply) => (reply, None),
         Err(error) => (reply::failure(&error, &accept), Some(error.status())),
     };
@@ -206,19 +227,24 @@ async fn recorded(server: &Arc<ApiServerState>, arrival: &mut IncomingRequest) -
 
     panics::contained("request", path, finishing)
         .await
-        .unwrap_or_else(|| reply::failure(&context::panicked(), ""))
+        .unwrap_or_else(panic_response)
+}
+
+fn panic_response() -> ApiResponse {
+    reply::failure(&context::panicked(), reply::NO_ACCEPT_HEADER)
 }
 
 /// A page of the program around this server, or the path of tunnels, with the user that it has found. It is looked for before
 /// the axum router of the other pages, because no step of the chain applies to it; the comparison of the prefix is all that
 /// it costs other requests.
-fn own_page(
-    server: &Arc<ApiServerState>,
-    IncomingRequest {
+fn own_page(server: &Arc<ApiServerState>, incoming: &mut IncomingRequest) -> Option<OwnPage> {
+    let IncomingRequest {
         origin, link, parts, ..
-    }: &mut IncomingRequest,
-) -> Option<OwnPage> {
-    parts.uri.path().strip_prefix(OWN_PAGES)?;
+    } = incoming;
+
+    if !parts.uri.path().starts_with(OWN_PAGES) {
+        return None;
+    }
 
     if let Some(link) = link {
         parts.extensions.insert(link.clone());
@@ -227,30 +253,28 @@ fn own_page(
     let page = connect::tunnel::page(server, parts, origin)
         .or_else(|| connect::scheduling::page(server, parts))
         .or_else(|| {
-            let page = server.config.own_pages.as_ref()?(parts, origin.peer)?;
+            let find_page = server.config.own_pages.as_ref()?;
+            let page = find_page(parts, origin.peer)?;
+            let response =
+                page.map(|OwnPageResponse { status, text, user }| (reply::text(status, text), user));
 
-            Some(
-                page.map(|OwnPageResponse { status, text, user }| (reply::text(status, text), user))
-                    .boxed(),
-            )
+            Some(response.boxed())
         });
 
     parts.extensions.remove::<ConnectionInfo>();
     page
 }
 
-type OwnPage = BoxFuture<'static, (ApiResponse, Option<UserInfo>)>;
-
-/// Answers with such a page, and records the request in the audit log.
+/// Answers with a page outside the chain, and records the request in the audit log.
 async fn answer_own(
     page: OwnPage,
-    arrival: &mut IncomingRequest,
+    incoming: &mut IncomingRequest,
     mut record: Box<RequestRecord>,
 ) -> ApiResponse {
-    let IncomingRequest { origin, parts, .. } = arrival;
+    let IncomingRequest { origin, parts, .. } = incoming;
     let answer = panics::contained("request", parts.uri.path(), page).await;
     let panicked = answer.is_none();
-    let (reply, user) = answer.unwrap_or_else(|| (reply::failure(&context::panicked(), ""), None));
+    let (reply, user) = answer.unwrap_or_else(|| (panic_response(), None));
 
     let info = Arc::new(info::parse(
         parts.method.as_str(),
@@ -269,55 +293,52 @@ async fn answer_own(
     record.finish(reply, None, panicked).await
 }
 
+/// Returns the ID that the client has sent if it is usable, and otherwise a new one.
 fn audit_id(server: &ApiServerState, headers: &HeaderMap) -> HeaderValue {
-    let generated = || {
-        let mut text = Uuid::encode_buffer();
+    if let Some(sent) = headers.get(&AUDIT_ID)
+        && !sent.is_empty()
+        && sent.len() <= AUDIT_ID_MAX
+    {
+        return sent.clone();
+    }
 
-        HeaderValue::from_str(clock::uuid(&server.seams).hyphenated().encode_lower(&mut text))
-            .expect("uids are ASCII")
-    };
-
-    headers
-        .get(&AUDIT_ID)
-        .filter(|value| !value.is_empty() && value.len() <= AUDIT_ID_MAX)
-        .cloned()
-        .unwrap_or_else(generated)
+    let mut buffer = Uuid::encode_buffer();
+    let text = clock::uuid(&server.env).hyphenated().encode_lower(&mut buffer);
+    HeaderValue::from_str(text).expect("uids are ASCII")
 }
 
-async fn checked(
+/// The steps that do not depend on permissions. They collect what the [`RequestContext`] needs.
+async fn authenticate_and_serve(
     server: &Arc<ApiServerState>,
-    IncomingRequest {
-        origin,
-        link,
-        parts,
-        body,
-    }: &mut IncomingRequest,
+    incoming: &mut IncomingRequest,
     record: &mut RequestRecord,
     accept: &Arc<str>,
     warnings: &ResponseWarnings,
 ) -> ApiResult<ApiResponse> {
-    let query = QueryParams::parse(parts.uri.query().unwrap_or_default());
+    let IncomingRequest {
+        origin,
+        link,
+        parts,
+        body,
+    } = incoming;
 
-    let info = match query::decode(parts.uri.path(), false) {
+    let query = QueryParams::parse(parts.uri.query().unwrap_or_default());
+    let info = match query::decode_path(parts.uri.path()) {
         Some(path) => Arc::new(info::parse(parts.method.as_str(), &path, &query)),
         None => return Ok(reply::text(400, "400 Bad Request")),
     };
 
-    let trace = server
-        .config
-        .collector
-        .as_ref()
-        .and_then(|_| RequestTrace::of(&parts.headers, &server.seams));
-
+    let trace = start_trace(server, &parts.headers);
     let epoch = super::epochs::enter(server, origin, parts).await?;
+
     let catalog = crate::handlers::custom::current(server, &info).await;
     let kind = catalog.find(&info.group, &info.version, &info.resource).cloned();
     record.is_about(&info, kind.as_ref(), &query);
-    let limit = deadline(&query, info.is_long_running())?;
+    let limit = time_limit(&info, &query)?;
 
     warn_of_spaces(&parts.headers, warnings);
     let span = trace.as_ref().map(|trace| trace.span("authenticate"));
-    let now = clock::now(&server.seams);
+    let now = clock::now(&server.env);
 
     // The token of a session that has ended stays in the request, and no authenticator accepts it.
     let visit = server
@@ -333,28 +354,27 @@ async fn checked(
     let (user, proof) = authenticate(server, &catalog, origin, credentials, now, warnings).await;
     drop(span);
 
-    let claimed = user
-        .as_ref()
-        .map_or_else(|_| Cow::Owned(Arc::default()), Cow::Borrowed);
+    // A request that fails to authenticate is audited too, with an empty user.
+    let audited_user = match &user {
+        Ok(user) => Cow::Borrowed(user),
+        Err(_) => Cow::Owned(Arc::default()),
+    };
 
-    record.set_user(&claimed, &info, &parts.uri, &parts.headers, origin.peer);
+    record.set_user(&audited_user, &info, &parts.uri, &parts.headers, origin.peer);
     let user = user?;
-    let link = link.take();
 
-    link.iter()
-        .for_each(|link| bind(link, &user, visit.as_deref(), now));
+    let mut expiry = None;
+    if let Some(link) = link.take() {
+        bind_connection(&link, &user, visit.as_deref(), now);
+        expiry = link.expiry;
+        record.connection = Some(link.connection);
+    }
 
-    let expiry = link.as_ref().and_then(|link| link.expiry);
-    record.connection = link.map(|link| link.connection);
     may_answer(server, &info, &query)?;
     super::notice::announce(server, origin, &info, warnings)?;
-    let headers = std::mem::take(&mut parts.headers);
 
-    let upgrade = parts
-        .extensions
-        .get::<OnUpgrade>()
-        .filter(|_| registry::socket::is_asked(&headers))
-        .cloned();
+    let headers = std::mem::take(&mut parts.headers);
+    let upgrade = websocket_upgrade(parts, &headers);
 
     let mut context = RequestContext {
         server: server.clone(),
@@ -391,16 +411,30 @@ async fn checked(
         now,
     };
 
-    admitted(&mut context, kind.as_ref(), limit, parts, body, record).await
+    authorize_and_serve(&mut context, kind.as_ref(), limit, parts, body, record).await
+}
+
+/// Starts a trace if the server has a collector and the client asks for one.
+fn start_trace(server: &ApiServerState, headers: &HeaderMap) -> Option<Arc<RequestTrace>> {
+    match server.config.collector {
+        Some(_) => RequestTrace::of(headers, &server.env),
+        None => None,
+    }
+}
+
+/// Returns the handle for the upgrade of the connection if the client asks for a WebSocket.
+fn websocket_upgrade(parts: &Parts, headers: &HeaderMap) -> Option<OnUpgrade> {
+    let upgrade = parts.extensions.get::<OnUpgrade>()?;
+
+    if !registry::socket::is_asked(headers) {
+        return None;
+    }
+
+    Some(upgrade.clone())
 }
 
 /// Counts a connection against its user, and ends it with the session, which also ends the streams of the session.
-fn bind(
-    link: &ConnectionInfo,
-    user: &UserInfo,
-    visit: Option<&crate::filters::sessions::WebSession>,
-    now: jiff::Timestamp,
-) {
+fn bind_connection(link: &ConnectionInfo, user: &UserInfo, visit: Option<&WebSession>, now: jiff::Timestamp) {
     if !user.in_group(access::groups::UNAUTHENTICATED) {
         link.connection.authenticate(party(user));
     }
@@ -411,8 +445,8 @@ fn bind(
     }
 }
 
-/// The steps after authentication.
-async fn admitted(
+/// The steps that need the user. As in upstream, a request waits for its seats before it is authorized.
+async fn authorize_and_serve(
     context: &mut RequestContext,
     kind: Option<&Arc<ServedKind>>,
     limit: Option<Duration>,
@@ -424,10 +458,9 @@ async fn admitted(
         context.trace = None;
     }
 
-    context
-        .trace
-        .iter()
-        .for_each(|trace| record.set_trace(trace, &context.info, &context.user));
+    if let Some(trace) = &context.trace {
+        record.set_trace(trace, &context.info, &context.user);
+    }
 
     if let Some(wanted) = authentication::wanted(&context.headers)? {
         Box::pin(impersonate(context, &wanted)).await?;
@@ -439,28 +472,23 @@ async fn admitted(
     if let Some(connection) = record.connection.clone() {
         let shape = costs::shape(context, parts, body.as_ref(), || other_server(context).is_some());
 
-        context.memory = Some(
-            context
-                .server
-                .bodies
-                .open
-                .add(party(&context.user), connection, &shape)?,
-        );
+        let memory = context
+            .server
+            .bodies
+            .open
+            .add(party(&context.user), connection, &shape)?;
 
+        context.memory = Some(memory);
         record.memory.clone_from(&context.memory);
     }
 
     if takes_seats(context)
         && let Err(RejectedRequest { flows, retry_after }) = take_seats(context, kind, limit, record).await
     {
-        flows.iter().for_each(|flows| {
-            context
-                .server
-                .metrics
-                .activity
-                .throttled
-                .count(&[flows.level_name()])
-        });
+        if let Some(flows) = &flows {
+            let throttled = &context.server.metrics.activity.throttled;
+            throttled.count(&[flows.level_name()]);
+        }
 
         record.set_flows(flows);
         record.set_refused();
@@ -485,22 +513,27 @@ async fn admitted(
 
         match limit {
             None => serving.await,
-            Some(limit) => before(Instant::now() + limit, serving).await.unwrap_or_else(|| {
-                Err(ApiError::Timeout(
-                    "request did not complete within the allotted timeout".into(),
-                ))
-            }),
+            Some(limit) => match before(Instant::now() + limit, serving).await {
+                Some(outcome) => outcome,
+                None => Err(ApiError::timed_out()),
+            },
         }
     };
 
     record.set_annotations(context.annotations.take());
 
-    record.set_object(
-        context.sent.take(),
-        context.created.take().filter(|_| outcome.is_ok()),
-    );
+    let created = if outcome.is_ok() {
+        context.created.take()
+    } else {
+        None
+    };
+    record.set_object(context.sent.take(), created);
 
-    if let (Ok(reply), &Method::GET, Some(_)) = (&outcome, &context.method, limit) {
+    // Only the response to a read can still be refused: a write has already taken effect.
+    if let Ok(reply) = &outcome
+        && context.method == Method::GET
+        && limit.is_some()
+    {
         context
             .server
             .bodies
@@ -530,7 +563,6 @@ async fn authenticate(
         .authenticate(origin, credentials, now, stored)
         .await;
 
-    // Boxed, so that this rare case does not enlarge the future of every request.
     match &secret {
         Some(used) if user.is_ok() => Box::pin(token_use::note(server, used, warnings)).await,
         Some(used) => Box::pin(token_use::note_day(server, used)).await,
@@ -561,8 +593,13 @@ fn may_answer(server: &ApiServerState, info: &RequestInfo, query: &QueryParams) 
 
 /// Whether the request waits for seats. Streams to nodes take none, because they last as long as their user works; a watch
 /// holds them only until its first state is sent. The parts of a transaction use its seat.
-fn takes_seats(RequestContext { info, staging, .. }: &RequestContext) -> bool {
-    staging.is_none() && (!info.is_long_running() || (info.verb == "watch" && info.subresource.is_empty()))
+fn takes_seats(context: &RequestContext) -> bool {
+    if context.staging.is_some() {
+        return false;
+    }
+
+    let info = &context.info;
+    !info.is_long_running() || (info.verb == "watch" && info.subresource.is_empty())
 }
 
 /// Waits for the seats of a request. The task that sends the first state of a watch releases the seats of the watch; the
@@ -580,19 +617,22 @@ async fn take_seats(
         server.flow.yield_to_leases().await;
     }
 
-    let wait_max = limit.map_or(WATCH_WAIT_MAX, |limit| (limit / 4).min(WAIT_MAX));
+    let wait_max = match limit {
+        Some(limit) => (limit / 4).min(WAIT_MAX),
+        None => WATCH_WAIT_MAX,
+    };
+
+    let requester = SeatRequester {
+        user: &context.user,
+        party: context.memory.as_ref().map(|memory| &*memory.party),
+    };
+
     let stored = || kind.map(|kind| flow_control::stored(&server.store.view(), kind));
-
-    let sender = (
-        &context.user,
-        context.memory.as_ref().map(|memory| &*memory.party),
-    );
-
-    let asked = server
+    let mut granted = server
         .flow
-        .admit(sender, &context.info, &context.query, wait_max, stored);
+        .admit(requester, &context.info, &context.query, wait_max, stored)
+        .await?;
 
-    let mut granted = asked.await?;
     record.set_flows(Some(granted.flows().clone()));
     record.set_watched(granted.take_watched());
 
@@ -646,13 +686,13 @@ async fn authorize(context: &RequestContext, record: &mut RequestRecord) -> ApiR
         decision
     };
 
-    let refusal = match decision.error() {
+    let outcome = match decision.error() {
         Some(error) => Err(ApiError::Internal(error.to_owned())),
         None => decision.demand(&context.user, &attributes).map_err(escaped),
     };
 
     record.set_authorization(decision);
-    refusal
+    outcome
 }
 
 /// Escapes HTML characters in the error message, as in upstream, because browsers may show it.
@@ -683,33 +723,39 @@ fn warn_of_spaces(headers: &HeaderMap, warnings: &ResponseWarnings) {
 
 /// Whether a server without contact to the leader may answer: pages about the server itself, and reads that accept old data.
 fn may_be_old(info: &RequestInfo, query: &QueryParams) -> bool {
-    !info.is_resource || (matches!(&*info.verb, "get" | "list") && query.text("resourceVersion") == "0")
+    if !info.is_resource {
+        return true;
+    }
+
+    let is_read = matches!(&*info.verb, "get" | "list");
+    is_read && query.text("resourceVersion") == "0"
 }
 
 /// Time limit of this request; `None` for streams.
-fn deadline(query: &QueryParams, long_running: bool) -> ApiResult<Option<Duration>> {
-    let most = Duration::from_secs(SECONDS_MAX);
-
-    if long_running {
+fn time_limit(info: &RequestInfo, query: &QueryParams) -> ApiResult<Option<Duration>> {
+    if info.is_long_running() {
         return Ok(None);
     }
 
+    let limit_max = Duration::from_secs(SECONDS_MAX);
     let text = query.text("timeout");
 
     if text.is_empty() {
-        return Ok(Some(most));
+        return Ok(Some(limit_max));
     }
 
     let asked = values::duration::parse(text).map_err(|error| {
         ApiError::BadRequest(format!("invalid timeout specified in the request URL - {error}"))
     })?;
 
-    // Like upstream, zero and negative durations set no limit of their own.
-    let asked = Duration::try_from(asked).ok().filter(|asked| !asked.is_zero());
-    Ok(Some(asked.map_or(most, |asked| asked.min(most))))
+    match Duration::try_from(asked) {
+        Ok(asked) if !asked.is_zero() => Ok(Some(asked.min(limit_max))),
+        // As in upstream, zero and negative durations set no limit of their own.
+        _ => Ok(Some(limit_max)),
+    }
 }
 
-/// The attributes of a request for authorization.
+/// Returns what the authorizers see of a request. Only the verbs for collections have selectors, so only they need a copy.
 fn attributes(context: &RequestContext) -> Cow<'_, RequestAttributes> {
     let info = &context.info;
 

@@ -32,7 +32,7 @@ pub(super) async fn enter(
         saved
             .keep_start(|| SavedState {
                 view: server.store.view(),
-                time: clock::now(&server.seams),
+                time: clock::now(&server.env),
             })
             .await;
     }

@@ -110,8 +110,8 @@ impl ApiServer {
     }
 
     /// A server with an injected clock and randomness.
-    pub fn with_seams(config: ApiServerConfig, store: Store, seams: Env) -> Self {
-        let mut state = ApiServerState::new(config, store, seams, chain::boxed);
+    pub fn with_seams(config: ApiServerConfig, store: Store, env: Env) -> Self {
+        let mut state = ApiServerState::new(config, store, env, chain::boxed);
         state.reviewers.push(Arc::new(AdmissionPolicies::default()));
 
         state.reviewers.push(Arc::new(AdmissionWebhooks::new(
@@ -390,7 +390,7 @@ async fn converse(
         };
 
         if let Some(expiry) = link.expiry {
-            let left = expiry.duration_since(clock::now(&server.seams));
+            let left = expiry.duration_since(clock::now(&server.env));
 
             server
                 .metrics

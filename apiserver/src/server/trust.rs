@@ -32,7 +32,7 @@ pub(super) fn replace(server: &ApiServerState, cluster: &KeyLineage, front_proxy
         return;
     }
 
-    match FrontProxyCertificate::new(front_proxy, clock::now(&server.seams)) {
+    match FrontProxyCertificate::new(front_proxy, clock::now(&server.env)) {
         Some(front_proxy) => server.front_proxy.store(Some(Arc::new(front_proxy))),
         None => tracing::error!("cannot use the new authority of the front proxy"),
     }

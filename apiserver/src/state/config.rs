@@ -63,7 +63,7 @@ pub struct ApiServerConfig {
     pub remotes: ExternalAuthenticators,
     /// The proxies in front of this server that name the user of a request.
     pub request_header: Option<Arc<RequestHeaderConfig>>,
-    /// Whether the server names users to aggregated API servers. The key for that is not derived from the seams, so a
+    /// Whether the server names users to aggregated API servers. The key for that is not derived from the `Env`, so a
     /// simulation has none.
     pub is_front_proxy: bool,
     /// Authorizers in the order in which they are asked. Members of `system:masters` have every permission without them.

@@ -271,7 +271,7 @@ impl RequestContext {
             visit: None,
             staging: None,
             trace: None,
-            now: clock::now(&server.seams),
+            now: clock::now(&server.env),
         }
     }
 
@@ -376,7 +376,7 @@ impl RequestContext {
         };
 
         mvcc::WriteOrigin {
-            time_us: clock::now(&self.server.seams).as_microsecond(),
+            time_us: clock::now(&self.server.env).as_microsecond(),
             user: clipped(&self.user.name),
             client: if manager.is_empty() {
                 self.user_agent_manager().into()

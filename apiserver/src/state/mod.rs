@@ -1,10 +1,10 @@
 //! The state that filters, handlers and background tasks share.
 //!
-//! - [`ApiServerState`] belongs to one server. It is built from a [`ApiServerConfig`], and holds the store, the catalog and the filters.
+//! - [`ApiServerState`] belongs to one server. It is built from an [`ApiServerConfig`], and holds the store, the catalog and the filters.
 //! - [`context`] belongs to one request, and is the argument of every handler.
 //! - [`record`] collects the facts about one request for the audit log and the metrics.
 //! - [`reviewers`] defines the admission plugins that wait for a response, which the state holds.
-//! - [`switches`] are the parts of the configuration that only a server for tests changes.
+//! - [`options`] are the parts of the configuration that only a server for tests changes.
 //! - [`saved`] holds the states to which a server for tests can return.
 //! - [`images`] is the interface to the code that distributes images.
 //! - [`local`] is a client that sends requests to the server in memory.
@@ -95,7 +95,7 @@ pub(crate) struct ApiServerState {
     changing_catalog: Mutex<()>,
     /// The revision up to which the catalog contains the CustomResourceDefinitions.
     pub(crate) defined: watch::Sender<Revision>,
-    pub(crate) seams: Env,
+    pub(crate) env: Env,
     pub(crate) codec: StorageCodec,
     pub(crate) forms: FormCache,
     pub(crate) frames: FrameCache,
@@ -144,7 +144,7 @@ pub(crate) struct ApiServerState {
 }
 
 impl ApiServerState {
-    pub(crate) fn new(mut config: ApiServerConfig, store: Store, seams: Env, chain: RequestChain) -> Self {
+    pub(crate) fn new(mut config: ApiServerConfig, store: Store, env: Env, chain: RequestChain) -> Self {
         let remotes = std::mem::take(&mut config.remotes);
         let catalog = Catalog::built_in();
         let codec = StorageCodec::new(config.keyring.clone(), config.accepts_lost);
@@ -181,7 +181,7 @@ impl ApiServerState {
             metrics: RequestMetrics::default(),
             turns: WriterLocks::default(),
             ages: RevisionAges::default(),
-            flow: FlowControl::new(seams.clock.clone()),
+            flow: FlowControl::new(env.clock.clone()),
             bodies: BodyLimiter::new(config.memory_bytes),
             reviewers: Vec::new(),
             saved: (config.saves_states && store.identity().is_none()).then(SavedStates::new),
@@ -194,7 +194,7 @@ impl ApiServerState {
             chain,
             config,
             store,
-            seams,
+            env,
         };
 
         state.apply_settings(&state.store.view());
@@ -251,7 +251,7 @@ impl ApiServerState {
     /// The origin of a write that this server makes without a request.
     pub(crate) fn origin(&self, request: &str) -> Option<Arc<mvcc::WriteOrigin>> {
         Some(Arc::new(mvcc::WriteOrigin {
-            time_us: clock::now(&self.seams).as_microsecond(),
+            time_us: clock::now(&self.env).as_microsecond(),
             user: access::users::APISERVER.into(),
             client: "kube-apiserver".into(),
             request: request.into(),

@@ -7,7 +7,7 @@ use crate::resources::settings::LiveSettings;
 use access::pki::IssuedCertificate;
 use std::collections::BTreeMap;
 
-/// The switches of a server.
+/// The options in which a server for tests can differ from the server of a cluster.
 #[derive(Clone)]
 pub struct ServerOptions {
     /// The admission plugins that run.

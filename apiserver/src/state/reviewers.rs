@@ -56,7 +56,7 @@ pub(crate) struct AdmissionContext<'a> {
     pub(crate) staging: Option<&'a crate::resources::storage::staging::TransactionStaging>,
     pub(crate) codec: &'a StorageCodec,
     pub(crate) catalog: &'a Catalog,
-    pub(crate) seams: &'a Env,
+    pub(crate) env: &'a Env,
     pub(crate) slices: &'a EndpointSliceIndex,
     pub(crate) reach: EgressScope,
     pub(crate) permissions: &'a PermissionCache,
@@ -83,7 +83,7 @@ impl<'a> AdmissionContext<'a> {
             store: self.store,
             codec: self.codec,
             catalog: self.catalog,
-            seams: self.seams,
+            env: self.env,
             slices: self.slices,
             reach: self.reach,
         }

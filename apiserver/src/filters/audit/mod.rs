@@ -77,11 +77,11 @@ impl Auditor {
     /// # Errors
     /// The policy is invalid, or the file cannot be opened.
     pub fn open(policy: Option<&str>, path: &Path, limits: AuditLimits) -> Result<Self, AuditError> {
-        let audit = Self::without_file(policy)?;
+        let auditor = Self::without_file(policy)?;
 
         Ok(Self {
             log: Some(AuditLog::open(path, limits)?),
-            ..audit
+            ..auditor
         })
     }
 
@@ -115,17 +115,17 @@ impl Auditor {
     }
 
     /// Starts the record of a request; `None` if the policy ignores the request.
-    pub(crate) fn begin(&self, arrival: AuditedRequest, is_in_process: bool) -> Option<AuditEventDraft> {
-        let mut decision = *self.policy.decide(&arrival.user, &arrival.info);
+    pub(crate) fn begin(&self, request: AuditedRequest, is_in_process: bool) -> Option<AuditEventDraft> {
+        let mut decision = *self.policy.decide(&request.user, &request.info);
 
         decision.only_failures =
-            is_in_process && self.policy.is_builtin && routine::is_routine(&arrival.user, &arrival.info);
+            is_in_process && self.policy.is_builtin && routine::is_routine(&request.user, &request.info);
 
         if decision.level == AuditLevel::None {
             return None;
         }
 
-        let draft = AuditEventDraft::new(arrival, decision);
+        let draft = AuditEventDraft::new(request, decision);
         self.record(&draft, AuditStage::RequestReceived, None, draft.received());
         Some(draft)
     }
@@ -138,7 +138,8 @@ impl Auditor {
         outcome: Option<&AuditedResponse<'_>>,
         now: Timestamp,
     ) {
-        let is_omitted = draft.decision.only_failures && outcome.is_none_or(|outcome| outcome.code < 400);
+        let has_failed = outcome.is_some_and(|outcome| outcome.code >= 400);
+        let is_omitted = draft.decision.only_failures && !has_failed;
 
         if is_omitted || !draft.decision.records(stage) {
             return;
@@ -149,11 +150,17 @@ impl Auditor {
 
         LINE.with_borrow_mut(|line| {
             draft.write(stage, outcome, now, line);
-            self.log.iter().for_each(|log| log.add(party, line));
-            self.webhook.iter().for_each(|webhook| webhook.add(party, line));
-            line.clear();
+
+            if let Some(log) = &self.log {
+                log.add(party, line);
+            }
+
+            if let Some(webhook) = &self.webhook {
+                webhook.add(party, line);
+            }
 
             // Do not keep the memory that an event with a large body needed.
+            line.clear();
             line.shrink_to(LINE_BYTES_KEPT);
         });
     }
@@ -170,6 +177,8 @@ impl Auditor {
 
     /// Waits until all events recorded so far are written. Blocks the thread.
     pub fn flush(&self) {
-        self.log.iter().for_each(AuditLog::flush);
+        if let Some(log) = &self.log {
+            log.flush();
+        }
     }
 }

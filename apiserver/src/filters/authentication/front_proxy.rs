@@ -77,7 +77,7 @@ impl RequestHeaderConfig {
 
         let mut keys = prefixes.filter_map(|prefix| name.as_str().strip_prefix(&prefix).map(str::to_owned));
         let key = keys.next()?;
-        Some(query::decode(&key, false).map(String::from).unwrap_or(key))
+        Some(query::decode_path(&key).map(String::from).unwrap_or(key))
     }
 }
 

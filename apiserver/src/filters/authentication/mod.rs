@@ -55,14 +55,19 @@ impl TransportIdentity {
     /// The user that a verified certificate (DER) names. The one for node agents names none: a node can give the address of
     /// a server as its own, and the proxy of that node would then call the API with every permission (CVE-2022-3294).
     pub(crate) fn of_certificate(der: Option<&[u8]>) -> Self {
-        match der.map(authn::user_of_certificate) {
-            None => Self::Unknown,
-            Some(None) => Self::Unreadable,
-            Some(Some(user)) if user.name.is_empty() || user.name == access::users::KUBELET_CLIENT => {
-                Self::Unknown
-            }
-            Some(Some(user)) => Self::Known(Arc::new(user)),
+        let Some(der) = der else {
+            return Self::Unknown;
+        };
+
+        let Some(user) = authn::user_of_certificate(der) else {
+            return Self::Unreadable;
+        };
+
+        if user.name.is_empty() || user.name == access::users::KUBELET_CLIENT {
+            return Self::Unknown;
         }
+
+        Self::Known(Arc::new(user))
     }
 }
 
@@ -215,27 +220,28 @@ impl RequestAuthenticator {
     /// The user of a request before impersonation.
     pub(crate) async fn authenticate(
         &self,
-        RequestOrigin { caller, peer }: &RequestOrigin,
+        origin: &RequestOrigin,
         credentials: RequestCredentials<'_>,
         now: Timestamp,
         stored: TokenObjects<'_>,
     ) -> AuthenticatedUser {
-        let own = match (caller, &self.request_header) {
-            (TransportIdentity::FrontProxy(own), Some(settings)) => {
-                match settings.user(credentials.headers) {
-                    Some(user) => {
-                        return AuthenticatedUser::without_secret(
-                            Ok(Arc::new(user)),
-                            AuthenticationMethod::FrontProxy,
-                        );
-                    }
-                    None => &**own,
-                }
-            }
-            _ => caller,
-        };
+        let mut caller = &origin.caller;
 
-        match own {
+        if let TransportIdentity::FrontProxy(proxy) = caller
+            && let Some(settings) = &self.request_header
+        {
+            if let Some(user) = settings.user(credentials.headers) {
+                return AuthenticatedUser::without_secret(
+                    Ok(Arc::new(user)),
+                    AuthenticationMethod::FrontProxy,
+                );
+            }
+
+            caller = &**proxy;
+        }
+
+        // A client certificate takes precedence over a token.
+        match caller {
             TransportIdentity::Known(user) => {
                 return AuthenticatedUser::without_secret(Ok(user.clone()), AuthenticationMethod::Connection);
             }
@@ -286,7 +292,7 @@ impl RequestAuthenticator {
             }
             (Unauthorized::Token(_), Ok(BearerCredential::Token(token))) if !self.remotes.is_empty() => {
                 // Boxed, so that this rare case does not enlarge the future of every request.
-                Box::pin(self.remote_user(&token, *peer, headers, now)).await
+                Box::pin(self.remote_user(&token, origin.peer, headers, now)).await
             }
             _ => Err(ApiError::Unauthorized),
         };
@@ -302,9 +308,11 @@ impl RequestAuthenticator {
         snapshot: &PermissionSnapshot,
         request: &RequestAttributes,
     ) -> ApiResult<UserInfo> {
-        Ok(snapshot
+        let impersonated = snapshot
             .decide(|authorizer| self.impersonation.impersonate(authorizer, user, wanted, request))
-            .await?)
+            .await?;
+
+        Ok(impersonated)
     }
 
     /// The user of a token, or the errors of all authenticators that were asked.
@@ -321,11 +329,16 @@ impl RequestAuthenticator {
             .authenticator
             .identify(token, audiences, now, objects);
 
-        match identified {
-            Ok(identified) => Ok(identified),
-            Err(error) => {
-                let others = self.ask_remotes(token, audiences, now).await;
-                others.map_err(|errors| [error.to_string()].into_iter().chain(errors).collect())
+        let own_error = match identified {
+            Ok(identity) => return Ok(identity),
+            Err(error) => error,
+        };
+
+        match self.ask_remotes(token, audiences, now).await {
+            Ok(identity) => Ok(identity),
+            Err(mut errors) => {
+                errors.insert(0, own_error.to_string());
+                Err(errors)
             }
         }
     }
@@ -338,18 +351,19 @@ impl RequestAuthenticator {
         headers: &HeaderMap,
         now: Timestamp,
     ) -> ApiResult<Arc<UserInfo>> {
-        let _waiting = match self.remotes.webhook_for(token).zip(peer) {
-            Some((webhook, peer)) => {
-                webhook.admit(token, &self.own.load().authenticator.agnostic(&[]), peer, headers)?
-            }
-            None => None,
+        // The guard counts the request among those that wait for the webhook.
+        let _waiting = if let Some(webhook) = self.remotes.webhook_for(token)
+            && let Some(peer) = peer
+        {
+            webhook.admit(token, &self.own.load().authenticator.agnostic(&[]), peer, headers)?
+        } else {
+            None
         };
 
-        let identified = self.ask_remotes(token, &[], now).await;
-
-        identified
-            .map(|identified| identified.user)
-            .map_err(|_| ApiError::Unauthorized)
+        match self.ask_remotes(token, &[], now).await {
+            Ok(identity) => Ok(identity.user),
+            Err(_) => Err(ApiError::Unauthorized),
+        }
     }
 
     /// Asks the external authenticators about a token that this cluster did not issue.

@@ -10,7 +10,7 @@ mod webhooks;
 
 pub use webhooks::AuthorizationWebhooks;
 
-use crate::resources::catalog::{Catalog, ServedKind};
+use crate::resources::catalog::{CORE_GROUP, Catalog, ServedKind};
 use crate::resources::storage::codec::StorageCodec;
 use access::rbac::RbacIndex;
 use access::{AuthorizationMode, AuthorizerChain};
@@ -61,15 +61,15 @@ impl PermissionSnapshot {
 
         loop {
             let question = {
-                let round = AuthorizationPass {
+                let pass = AuthorizationPass {
                     webhooks: &self.webhooks,
                     answered: &answered,
                     open: RefCell::default(),
                 };
 
-                let result = check(&self.authorizer().with_webhooks(&round));
+                let result = check(&self.authorizer().with_webhooks(&pass));
 
-                let Some(question) = round.open.take() else {
+                let Some(question) = pass.open.take() else {
                     return result;
                 };
 
@@ -82,7 +82,6 @@ impl PermissionSnapshot {
         }
     }
 
-    /// The roles and bindings.
     pub(crate) fn roles(&self) -> &RbacIndex {
         &self.roles
     }
@@ -93,7 +92,7 @@ pub(crate) struct PermissionCache {
     current: ArcSwap<PermissionSnapshot>,
     /// `current` contains all changes up to this revision. Stored after `current`.
     known: AtomicU64,
-    feeds: Mutex<Vec<KindWatcher>>,
+    watchers: Mutex<Vec<KindWatcher>>,
 }
 
 struct KindWatcher {
@@ -101,13 +100,15 @@ struct KindWatcher {
     watcher: Option<StoreWatcher>,
 }
 
+const RBAC_GROUP: &str = "rbac.authorization.k8s.io";
+
 /// The resources that the authorizers read. Those that are not served are skipped.
 const FOLLOWED: [(&str, &str); 7] = [
-    ("rbac.authorization.k8s.io", "clusterroles"),
-    ("rbac.authorization.k8s.io", "roles"),
-    ("rbac.authorization.k8s.io", "clusterrolebindings"),
-    ("rbac.authorization.k8s.io", "rolebindings"),
-    ("", "persistentvolumes"),
+    (RBAC_GROUP, "clusterroles"),
+    (RBAC_GROUP, "roles"),
+    (RBAC_GROUP, "clusterrolebindings"),
+    (RBAC_GROUP, "rolebindings"),
+    (CORE_GROUP, "persistentvolumes"),
     ("storage.k8s.io", "volumeattachments"),
     ("resource.k8s.io", "resourceslices"),
 ];
@@ -125,20 +126,22 @@ impl PermissionCache {
             .iter()
             .filter_map(|(group, plural)| catalog.find(group, "v1", plural));
 
-        let feeds = kinds
+        let watchers = kinds
             .map(|kind| KindWatcher {
                 kind: kind.clone(),
                 watcher: None,
             })
             .collect();
 
-        let pods = catalog.find("", "v1", "pods").expect("pods are always served");
+        let pods = catalog
+            .find(CORE_GROUP, "v1", "pods")
+            .expect("pods are always served");
         let nodes = NodeGraph::new(store.clone(), codec.clone(), pods.clone());
 
         Self {
             current: ArcSwap::from_pointee(PermissionSnapshot::empty(modes.into(), webhooks, nodes)),
             known: AtomicU64::new(0),
-            feeds: Mutex::new(feeds),
+            watchers: Mutex::new(watchers),
         }
     }
 
@@ -154,7 +157,7 @@ impl PermissionCache {
     }
 
     fn catch_up(&self, store: &Store, codec: &StorageCodec, wanted: Revision) {
-        let mut feeds = self.feeds.lock().expect("no panic while the lock is held");
+        let mut watchers = self.watchers.lock().expect("no panic while the lock is held");
 
         // Another request may have done it while this one waited for the lock.
         if self.known.load(Ordering::Acquire) >= wanted.0 {
@@ -164,17 +167,21 @@ impl PermissionCache {
         let current = self.current.load_full();
         let mut next = Cow::Borrowed(&*current);
 
-        // A feed whose watch was closed may have missed deletions, so everything is read again.
-        if feeds.iter_mut().any(|feed| !feed.drain(store, codec, &mut next)) {
+        let is_complete = watchers
+            .iter_mut()
+            .all(|kind_watcher| kind_watcher.drain(store, codec, &mut next));
+
+        // A watch that was closed may have missed deletions, so everything is read again.
+        if !is_complete {
             next = Cow::Owned(PermissionSnapshot::empty(
                 current.modes.clone(),
                 current.webhooks.clone(),
                 current.nodes.emptied(),
             ));
 
-            for feed in feeds.iter_mut() {
-                feed.watcher = None;
-                feed.drain(store, codec, &mut next);
+            for kind_watcher in watchers.iter_mut() {
+                kind_watcher.watcher = None;
+                kind_watcher.drain(store, codec, &mut next);
             }
         }
 
@@ -183,7 +190,7 @@ impl PermissionCache {
         }
 
         // A write that is readable but has not reached the watchers is not acknowledged yet; the next request includes it.
-        let known = feeds
+        let known = watchers
             .iter()
             .map(KindWatcher::progress)
             .min()
@@ -195,9 +202,14 @@ impl PermissionCache {
 
 impl KindWatcher {
     /// Applies the changes since the last call; false if some were missed.
-    fn drain(&mut self, store: &Store, codec: &StorageCodec, into: &mut Cow<'_, PermissionSnapshot>) -> bool {
+    fn drain(
+        &mut self,
+        store: &Store,
+        codec: &StorageCodec,
+        snapshot: &mut Cow<'_, PermissionSnapshot>,
+    ) -> bool {
         if self.watcher.is_none() {
-            self.start(store, codec, into);
+            self.start(store, codec, snapshot);
         }
 
         while let Some(watcher) = &mut self.watcher {
@@ -205,7 +217,11 @@ impl KindWatcher {
                 Ok(changes) if changes.is_empty() => return true,
                 Ok(changes) => {
                     for change in changes {
-                        self.kind_change(codec, &change.entry, change.kind != ChangeKind::Deleted, into);
+                        if change.kind == ChangeKind::Deleted {
+                            self.remove(&change.entry.object.key, snapshot.to_mut());
+                        } else {
+                            self.upsert(codec, &change.entry, snapshot.to_mut());
+                        }
                     }
                 }
                 Err(_) => return false,
@@ -223,7 +239,7 @@ impl KindWatcher {
     }
 
     /// Reads all objects, and starts the watch at their revision.
-    fn start(&mut self, store: &Store, codec: &StorageCodec, into: &mut Cow<'_, PermissionSnapshot>) {
+    fn start(&mut self, store: &Store, codec: &StorageCodec, snapshot: &mut Cow<'_, PermissionSnapshot>) {
         let view = store.view();
         let stored_as = self.kind.stored_as.clone();
 
@@ -232,39 +248,42 @@ impl KindWatcher {
             .ok();
 
         for entry in view.list(&stored_as, None, None) {
-            self.kind_change(codec, entry, true, into);
+            self.upsert(codec, entry, snapshot.to_mut());
         }
     }
 
-    fn kind_change(
-        &self,
-        codec: &StorageCodec,
-        entry: &mvcc::Entry,
-        present: bool,
-        into: &mut Cow<'_, PermissionSnapshot>,
-    ) {
+    fn upsert(&self, codec: &StorageCodec, entry: &mvcc::Entry, snapshot: &mut PermissionSnapshot) {
         let key = &entry.object.key;
-        let read = || codec.tree(&self.kind, entry, entry.revision);
 
-        let tree = present.then(read).and_then(|tree| {
-            // An earlier version of the object must not stay in force.
-            tree.inspect_err(|error| tracing::error!(%key, %error, "cannot read an object that grants permissions; it grants none")).ok()
+        let tree = match codec.tree(&self.kind, entry, entry.revision) {
+            Ok(tree) => tree,
+            Err(error) => {
+                // An earlier version of the object must not stay in force.
+                tracing::error!(%key, %error, "cannot read an object that grants permissions; it grants none");
+                self.remove(key, snapshot);
+                return;
+            }
+        };
+
+        if self.kind.resource.group == RBAC_GROUP {
+            snapshot.roles.upsert(&tree);
+        } else {
+            snapshot.nodes.relations.upsert(&tree);
+        }
+    }
+
+    fn remove(&self, key: &mvcc::Key, snapshot: &mut PermissionSnapshot) {
+        // The indexes need only the kind and the name, so the stored object is not decoded.
+        let tree = json!({
+            "apiVersion": self.kind.api_version,
+            "kind": self.kind.resource.kind,
+            "metadata": {"namespace": *key.namespace, "name": *key.name},
         });
 
-        let present = tree.is_some();
-
-        let tree = tree.unwrap_or_else(|| {
-            let resource = &self.kind.resource;
-            json!({"apiVersion": self.kind.api_version, "kind": resource.kind, "metadata": {"namespace": *key.namespace, "name": *key.name}})
-        });
-
-        let into = into.to_mut();
-
-        match (self.kind.resource.group.as_str(), present) {
-            ("rbac.authorization.k8s.io", true) => drop(into.roles.upsert(&tree)),
-            ("rbac.authorization.k8s.io", false) => drop(into.roles.remove(&tree)),
-            (_, true) => into.nodes.relations.upsert(&tree),
-            (_, false) => into.nodes.relations.remove(&tree),
+        if self.kind.resource.group == RBAC_GROUP {
+            snapshot.roles.remove(&tree);
+        } else {
+            snapshot.nodes.relations.remove(&tree);
         }
     }
 }

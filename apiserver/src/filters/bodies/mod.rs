@@ -4,7 +4,7 @@
 //! other requests of its HTTP/2 connection. The request then waits in a [`WeightedQueue`] until there is room for the trees that it
 //! builds, by its [`weight`]. A request holds one place in a queue at most, and a transaction holds none while its items
 //! wait, so no request waits for itself. Small requests and the components of this process pass both steps at once.
-//! A large response counts as [`unsent`] until the client has read it, and a stream gets its pieces through an [`ResponseSender`].
+//! A large response counts as [`unsent`] until the client has read it, and a stream gets its pieces through a [`ResponseSender`].
 //! Each request of a client also counts as [`open`] from its authentication to its end. [`processors`] keeps costly steps from
 //! the threads that serve other requests, and [`abandoned`] stops them when their client has gone.
 
@@ -85,7 +85,7 @@ pub(crate) struct BodyLimiter {
 pub(crate) struct MemoryShare {
     /// `None` for a component of this process: it has a fixed number of workers, and a request may be waiting for it.
     tenant: Option<Arc<UserInfo>>,
-    entry: Option<BodyReservation>,
+    reservation: Option<BodyReservation>,
     turn: Option<QueuePermit>,
     is_heavy: bool,
     /// The id of the kind, if the cost of the request's steps is measured.
@@ -112,11 +112,13 @@ impl MemoryShare {
 
     /// Runs work that ends early if the bytes of this request have to make room for those of another party.
     async fn unless_revoked<T>(&self, work: impl Future<Output = ApiResult<T>>) -> ApiResult<T> {
-        match &self.entry {
-            Some(entry) => Box::pin(entry.revoked().run_until_cancelled(work))
-                .await
-                .unwrap_or_else(|| Err(crowded())),
-            None => work.await,
+        let Some(reservation) = &self.reservation else {
+            return work.await;
+        };
+
+        match Box::pin(reservation.revoked().run_until_cancelled(work)).await {
+            Some(outcome) => outcome,
+            None => Err(out_of_memory()),
         }
     }
 }
@@ -154,8 +156,8 @@ impl BodyLimiter {
         self.reserve(share, &mut bytes, declared, bytes_max)?;
 
         loop {
-            let deadline =
-                began + RECEIVE_MAX + Duration::from_secs(bytes.len() as u64 / BYTES_PER_SECOND_MIN);
+            let earned_seconds = bytes.len() as u64 / BYTES_PER_SECOND_MIN;
+            let deadline = began + RECEIVE_MAX + Duration::from_secs(earned_seconds);
 
             let Some(piece) = share.unless_revoked(next_piece(body, deadline)).await? else {
                 return Ok(bytes.into());
@@ -194,47 +196,55 @@ impl BodyLimiter {
 
     /// Raises the number of bytes that a request holds to `bytes`.
     pub(crate) fn count(&self, share: &mut MemoryShare, bytes: usize) -> ApiResult<()> {
-        let Some(tenant) = share.tenant.as_ref().filter(|_| bytes > SMALL_BYTES) else {
+        if bytes <= SMALL_BYTES {
+            return Ok(());
+        }
+
+        let Some(tenant) = &share.tenant else {
             return Ok(());
         };
 
-        let entry = share
-            .entry
+        let reservation = share
+            .reservation
             .get_or_insert_with(|| self.received.open(party(tenant)));
 
-        if entry.raise(bytes) {
-            Ok(())
-        } else {
-            Err(crowded())
+        if !reservation.raise(bytes) {
+            return Err(out_of_memory());
         }
+
+        Ok(())
     }
 
     /// Waits until there is room for trees of this weight. From then on, the request keeps its memory.
     pub(crate) async fn admit(&self, share: &mut MemoryShare, weight: usize) -> ApiResult<()> {
         share.is_heavy = weight > LIGHT_WEIGHT;
 
-        if let Some(tenant) = share.tenant.as_ref().filter(|_| weight > FREE_WEIGHT) {
+        if weight > FREE_WEIGHT
+            && let Some(tenant) = &share.tenant
+        {
             let queue = if share.is_heavy { &self.heavy } else { &self.light };
 
             let waiting = async {
                 timeout(WAIT_MAX, queue.enter(party(tenant), weight))
                     .await
-                    .map_err(|_| crowded())
+                    .map_err(|_| out_of_memory())
             };
 
             share.turn = Some(share.unless_revoked(waiting).await?);
         }
 
         // The response to a write cannot be refused afterwards, and is about as large as the request.
-        if share.turn.is_some() || share.entry.is_some() {
+        if share.turn.is_some() || share.reservation.is_some() {
             self.check_unsent(share)?;
         }
 
-        if share.entry.as_ref().is_none_or(BodyReservation::keep) {
-            Ok(())
-        } else {
-            Err(crowded())
+        if let Some(reservation) = &share.reservation
+            && !reservation.keep()
+        {
+            return Err(out_of_memory());
         }
+
+        Ok(())
     }
 
     /// Fails if the response to a read is large, and its party has not read enough of the earlier ones.
@@ -247,17 +257,15 @@ impl BodyLimiter {
     }
 
     fn check_unsent(&self, share: &MemoryShare) -> ApiResult<()> {
-        if share
-            .tenant
-            .as_ref()
-            .is_none_or(|tenant| self.unsent.has_room(party(tenant)))
+        if let Some(tenant) = &share.tenant
+            && !self.unsent.has_room(party(tenant))
         {
-            return Ok(());
+            return Err(retry_later(
+                "too many large responses to this user have not been read yet; retry later",
+            ));
         }
 
-        Err(retry(
-            "too many large responses to this user have not been read yet; retry later",
-        ))
+        Ok(())
     }
 
     /// Counts a large response until its connection has written it.
@@ -267,12 +275,14 @@ impl BodyLimiter {
         connection: Option<TrackedConnection>,
         response: Body,
     ) -> Body {
-        match (&share.tenant, connection) {
-            (Some(tenant), Some(connection)) if unsent::bytes_of(&response) > SMALL_BYTES => {
-                self.unsent.count(party(tenant), connection, response)
-            }
-            _ => response,
+        if let Some(tenant) = &share.tenant
+            && let Some(connection) = connection
+            && unsent::bytes_of(&response) > SMALL_BYTES
+        {
+            return self.unsent.count(party(tenant), connection, response);
         }
+
+        response
     }
 
     /// The two ends of a response that is encoded while it is sent. `memory` is `None` for a component of this process.
@@ -284,10 +294,14 @@ impl BodyLimiter {
     pub(crate) async fn run<T>(&self, share: &MemoryShare, work: impl Future<Output = T>) -> T {
         let party = share.tenant.as_deref().map(party);
 
-        match party.zip(share.measured) {
-            _ if share.is_heavy => self.processors.run(party, work).await,
-            Some((party, kind)) => self.processors.measure(party, kind, work).await,
-            None => work.await,
+        if share.is_heavy {
+            self.processors.run(party, work).await
+        } else if let Some(party) = party
+            && let Some(kind) = share.measured
+        {
+            self.processors.measure(party, kind, work).await
+        } else {
+            work.await
         }
     }
 }
@@ -306,7 +320,8 @@ pub(crate) async fn drain(body: Body) -> bool {
         while bytes <= 8 * BYTES_MAX {
             match pieces.next().await {
                 Some(Ok(piece)) => bytes += piece.len(),
-                end => return end.is_none(),
+                Some(Err(_)) => return false,
+                None => return true,
             }
         }
 
@@ -334,11 +349,11 @@ fn too_large(bytes_max: usize) -> ApiError {
     ApiError::TooLarge(format!("Request entity too large: limit is {bytes_max}"))
 }
 
-fn crowded() -> ApiError {
-    retry("the server has no memory for another large request; retry later, or send fewer at once")
+fn out_of_memory() -> ApiError {
+    retry_later("the server has no memory for another large request; retry later, or send fewer at once")
 }
 
-fn retry(text: &str) -> ApiError {
+fn retry_later(text: &str) -> ApiError {
     ApiError::TooManyRequests {
         text: text.into(),
         causes: Vec::new(),

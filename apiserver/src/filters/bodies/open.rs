@@ -1,7 +1,7 @@
 //! The memory of open requests and streams, by party. The limits are parts of the server's memory and not numbers, because the
 //! accounts of one namespace can have tens of thousands of watches in a large cluster.
 
-use super::{SMALL_BYTES, retry};
+use super::{SMALL_BYTES, retry_later};
 use crate::filters::parties::{PartyShares, ShareGuard};
 use crate::resources::status::ApiResult;
 use listener::TrackedConnection;
@@ -71,7 +71,7 @@ impl OpenRequests {
             .zip(self.kept.take(party.clone(), 0));
 
         let (open, kept) = shares.ok_or_else(|| {
-            retry("this user has too many open requests and streams for the memory of this server; close some, or retry later")
+            retry_later("this user has too many open requests and streams for the memory of this server; close some, or retry later")
         })?;
 
         Ok(Arc::new(RequestMemory {
@@ -92,7 +92,7 @@ impl RequestMemory {
             return Ok(());
         }
 
-        Err(retry(
+        Err(retry_later(
             "the unfinished reads of this user keep too many objects in memory; read or close them, or retry later",
         ))
     }

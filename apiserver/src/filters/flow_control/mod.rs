@@ -95,7 +95,15 @@ pub(crate) struct FlowControl {
     rebalanced_at: AtomicU64,
 }
 
-/// A request that was rejected.
+/// The sender of a request that needs seats.
+#[derive(Clone, Copy)]
+pub(crate) struct SeatRequester<'a> {
+    pub(crate) user: &'a Arc<UserInfo>,
+    /// `None` for a component of this process.
+    pub(crate) party: Option<&'a str>,
+}
+
+/// What the response to a request that got no seats needs.
 pub(crate) struct RejectedRequest {
     /// Its FlowSchema and level; `None` if no FlowSchema matched.
     pub(crate) flows: Option<Arc<ActiveFlowSchema>>,
@@ -118,16 +126,16 @@ impl FlowControl {
         }
     }
 
-    /// Takes seats for a request, waiting for them for at most `wait_max`. `stored` is called for lists only. `party` is
-    /// `None` for a component of this process.
+    /// Takes seats for a request, waiting for them for at most `wait_max`. `stored` is called for lists only.
     pub(crate) async fn admit(
         &self,
-        (user, party): (&Arc<UserInfo>, Option<&str>),
+        requester: SeatRequester<'_>,
         info: &Arc<RequestInfo>,
         query: &QueryParams,
         mut wait_max: Duration,
         stored: impl FnOnce() -> Option<ObjectStats>,
     ) -> Result<SeatGuard, RejectedRequest> {
+        let user = requester.user;
         let mut arrived = self.clock.now();
 
         let flows = {
@@ -145,14 +153,18 @@ impl FlowControl {
 
         let work = self.work(&flows, info, query, stored);
 
-        let watched = (info.verb == "watch")
-            .then(|| self.watches.begin(info, query))
-            .flatten();
+        let is_watch = info.verb == "watch";
+        let watched = if is_watch {
+            self.watches.begin(info, query)
+        } else {
+            None
+        };
 
+        // A party first waits within its own share of the level, so that it cannot take the seats of the other parties.
         let mut of_party = None;
 
-        if let Some((left, seats)) =
-            party.and_then(|party| self.party_seats.of(&flows.level, party, work.seats()))
+        if let Some(party) = requester.party
+            && let Some((left, seats)) = self.party_seats.of(&flows.level, party, work.seats())
         {
             // Waiting requests get free seats at once, so this request cannot pass them.
             of_party = left.clone().try_acquire_many_owned(seats).ok();
@@ -194,7 +206,9 @@ impl FlowControl {
                     let is_spared =
                         flows.level.name == NODE_LEVEL && limited.has_queues() && is_renewal(user, info);
 
-                    spare = is_spared.then(|| self.party_seats.spare(&user.name)).flatten();
+                    if is_spared {
+                        spare = self.party_seats.spare(&user.name);
+                    }
 
                     if spare.is_none() {
                         return Err(level::rejected(flows, rejection, arrived, self.clock.now()));
@@ -203,7 +217,7 @@ impl FlowControl {
             }
         }
 
-        let mut granted = SeatGuard::new(flows, held, work, info.verb == "watch", &self.clock, arrived);
+        let mut granted = SeatGuard::new(flows, held, work, is_watch, &self.clock, arrived);
         granted.watched = watched;
         granted.of_party = [of_party, spare];
         Ok(granted)
@@ -237,9 +251,10 @@ impl FlowControl {
 
         let work = match RequestCost::of(info, query) {
             RequestCost::Plain => WorkEstimate::of(1),
-            RequestCost::List => stored().map_or(WorkEstimate::of(1), |stored| {
-                estimate::list(info, query, stored, seats_max)
-            }),
+            RequestCost::List => match stored() {
+                Some(stored) => estimate::list(info, query, stored, seats_max),
+                None => WorkEstimate::of(1),
+            },
             RequestCost::Write => {
                 let watchers = self.watches.count_for(info);
                 flows.counts.watches.observe(u64::from(watchers));
@@ -254,16 +269,18 @@ impl FlowControl {
     /// Lends and borrows seats between levels if [`BORROWING_PERIOD_MS`] have passed.
     fn rebalance(&self, table: &FlowTable, now: Duration) {
         let last = self.rebalanced_at.load(Ordering::Relaxed);
-        let at = milliseconds(now);
-        let is_time = at.saturating_sub(last) >= BORROWING_PERIOD_MS;
+        let now_ms = milliseconds(now);
+
+        if now_ms.saturating_sub(last) < BORROWING_PERIOD_MS {
+            return;
+        }
 
         // Of concurrent requests, the one that sets the time continues.
-        if !is_time
-            || self
-                .rebalanced_at
-                .compare_exchange(last, at, Ordering::Relaxed, Ordering::Relaxed)
-                .is_err()
-        {
+        let exchange =
+            self.rebalanced_at
+                .compare_exchange(last, now_ms, Ordering::Relaxed, Ordering::Relaxed);
+
+        if exchange.is_err() {
             return;
         }
 
@@ -278,7 +295,9 @@ impl FlowControl {
             .map(|(_, bounded)| (bounded.share, bounded.state().take_peak()))
             .collect();
 
-        for ((level, _), seats) in limited.iter().zip(seats::allocate(seats::TOTAL, &wanted)) {
+        let allocated = seats::allocate(seats::TOTAL, &wanted);
+
+        for ((level, _), seats) in limited.iter().zip(allocated) {
             level.resize(seats, &self.clock);
         }
     }
@@ -342,7 +361,9 @@ impl ActiveFlowSchema {
 
 /// Whether a node reads or writes its own lease.
 fn is_renewal(user: &UserInfo, info: &RequestInfo) -> bool {
-    (&*info.group, &*info.resource, &*info.subresource) == ("coordination.k8s.io", "leases", "")
+    info.group == "coordination.k8s.io"
+        && info.resource == "leases"
+        && info.subresource.is_empty()
         && matches!(&*info.verb, "get" | "update" | "patch")
         && info.namespace == access::node::LEASE_NAMESPACE
         && access::node::identity(user) == Some(info.name.as_str())
@@ -364,49 +385,59 @@ impl FlowTable {
             .map(table::PriorityLevelConfiguration::read)
             .collect();
 
-        let sum = levels
+        let total_shares = levels
             .iter()
             .filter_map(|level| level.limited)
             .map(|limited| limited.shares)
             .sum();
 
-        let known = before.map_or(&[][..], |table| &table.levels);
+        let known: &[Arc<PriorityLevel>] = match before {
+            Some(table) => &table.levels,
+            None => &[],
+        };
 
         let levels: Vec<Arc<PriorityLevel>> = levels
             .into_iter()
-            .map(|level| PriorityLevel::new(level, sum, known, now))
+            .map(|level| PriorityLevel::new(level, total_shares, known, now))
             .collect();
 
         let mut schemas: Vec<FlowSchema> = schemas.into_iter().map(FlowSchema::read).collect();
         schemas.sort_by(|one, other| (one.precedence, &one.name).cmp(&(other.precedence, &other.name)));
 
-        let flows = schemas.into_iter().filter_map(|schema| {
-            let level = levels.iter().find(|level| level.name == schema.level)?.clone();
+        let mut flows = Vec::new();
 
-            let known =
-                before.and_then(|table| table.flows.iter().find(|flows| flows.schema.name == schema.name));
+        for schema in schemas {
+            // A FlowSchema whose level does not exist matches no request.
+            let Some(level) = levels.iter().find(|level| level.name == schema.level) else {
+                continue;
+            };
 
-            let counts = known.map(|flows| flows.counts.clone()).unwrap_or_default();
+            let counts = match before.and_then(|table| table.named(&schema.name)) {
+                Some(known) => known.counts.clone(),
+                None => Arc::default(),
+            };
+
             let uid = HeaderValue::from_str(&schema.uid).ok();
 
-            Some(Arc::new(ActiveFlowSchema {
+            flows.push(Arc::new(ActiveFlowSchema {
                 schema,
-                level,
+                level: level.clone(),
                 counts,
                 uid,
-            }))
-        });
-
-        Self {
-            flows: flows.collect(),
-            levels,
+            }));
         }
+
+        Self { flows, levels }
     }
 
     /// The first FlowSchema that matches a request.
     fn find(&self, user: &UserInfo, info: &RequestInfo) -> Option<&Arc<ActiveFlowSchema>> {
         let first = self.flows.iter().find(|flows| flows.schema.matches(user, info));
-        first.or_else(|| self.flows.iter().find(|flows| flows.schema.name == CATCH_ALL))
+        first.or_else(|| self.named(CATCH_ALL))
+    }
+
+    fn named(&self, name: &str) -> Option<&Arc<ActiveFlowSchema>> {
+        self.flows.iter().find(|flows| flows.schema.name == name)
     }
 }
 
@@ -414,16 +445,17 @@ impl FlowTable {
 pub(crate) fn stored(view: &View, kind: &ServedKind) -> ObjectStats {
     let objects = view.count(&kind.stored_as, None) as u64;
 
-    let sizes = view
-        .list(&kind.stored_as, None, None)
-        .take(SAMPLE)
-        .map(|entry| entry.object.bytes.len() as u64);
+    let mut sampled = 0_u64;
+    let mut sampled_bytes = 0_u64;
 
-    let (count, sum) = sizes.fold((0_u64, 0_u64), |(count, sum), size| (count + 1, sum + size));
+    for entry in view.list(&kind.stored_as, None, None).take(SAMPLE) {
+        sampled += 1;
+        sampled_bytes += entry.object.bytes.len() as u64;
+    }
 
     ObjectStats {
         objects,
-        mean_bytes: sum / count.max(1),
+        mean_bytes: sampled_bytes / sampled.max(1),
     }
 }
 

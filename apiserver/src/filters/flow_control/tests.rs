@@ -65,7 +65,10 @@ async fn send(
     };
 
     flow.admit(
-        (&Arc::new(UserInfo::new(user, &[])), None),
+        SeatRequester {
+            user: &Arc::new(UserInfo::new(user, &[])),
+            party: None,
+        },
         &info,
         &query,
         Duration::from_secs(15),
@@ -370,7 +373,10 @@ async fn one_party_takes_half_of_the_seats_at_most() {
         let party = crate::filters::parties::party(&user);
 
         flow.admit(
-            (&user, Some(party)),
+            SeatRequester {
+                user: &user,
+                party: Some(party),
+            },
             &info,
             &query,
             Duration::from_secs(15),
@@ -402,7 +408,10 @@ async fn no_renewal_of_a_node_is_refused_and_nothing_else_passes_with_it() {
         let info = Arc::new(crate::resources::request::info::parse("PUT", &target, &query));
 
         flow.admit(
-            (&user, Some(user.name.as_str())),
+            SeatRequester {
+                user: &user,
+                party: Some(user.name.as_str()),
+            },
             &info,
             &query,
             Duration::from_secs(15),

@@ -81,8 +81,12 @@ enum RequestScope {
     Cluster,
 }
 
-/// Verbs of requests and their labels. The last entry is for subresources that are forwarded to a node, the
-/// one before it for all other verbs.
+/// Index in [`VERBS`] for subresources that are forwarded to a node.
+const CONNECT_VERB: usize = VERBS.len() - 1;
+/// Index in [`VERBS`] for the verbs that have no entry of their own.
+const OTHER_VERB: usize = VERBS.len() - 2;
+
+/// Verbs of requests and their labels.
 const VERBS: [(&str, &str); 14] = [
     ("get", "GET"),
     ("list", "LIST"),
@@ -103,32 +107,40 @@ const VERBS: [(&str, &str); 14] = [
 impl RequestLabels {
     /// The labels of a request for a kind or for another path.
     pub(crate) fn of(info: &RequestInfo, kind: Option<&Arc<ServedKind>>, dry_run: bool) -> Self {
-        let place = |subs: &[SubresourceInfo]| subs.iter().position(|sub| sub.name == info.subresource);
-        let sub = kind.and_then(|kind| place(&kind.subresources));
-        let streams = matches!(&*info.subresource, "attach" | "exec" | "portforward" | "proxy");
+        let subresources: &[SubresourceInfo] = match kind {
+            Some(kind) => &kind.subresources,
+            None => &[],
+        };
 
-        let verb = match sub {
-            Some(_) if streams => VERBS.len() - 1,
-            _ => VERBS
+        let subresource = subresources.iter().position(|sub| sub.name == info.subresource);
+        let is_forwarded = subresource.is_some()
+            && matches!(&*info.subresource, "attach" | "exec" | "portforward" | "proxy");
+
+        let verb = if is_forwarded {
+            CONNECT_VERB
+        } else {
+            VERBS
                 .iter()
                 .position(|(verb, _)| *verb == info.verb)
-                .unwrap_or(VERBS.len() - 2),
+                .unwrap_or(OTHER_VERB)
         };
 
-        let scope = match () {
-            () if !info.is_resource => RequestScope::None,
-            () if !info.name.is_empty() || info.verb == "create" => RequestScope::Resource,
-            () if !info.namespace.is_empty() => RequestScope::Namespace,
-            () => RequestScope::Cluster,
+        let scope = if !info.is_resource {
+            RequestScope::None
+        } else if !info.name.is_empty() || info.verb == "create" {
+            RequestScope::Resource
+        } else if !info.namespace.is_empty() {
+            RequestScope::Namespace
+        } else {
+            RequestScope::Cluster
         };
 
-        let place =
-            |place: usize| u8::try_from(place).expect("there are fewer than 256 verbs and subresources");
-
-        let subresource = place(sub.map_or(0, |sub| sub + 1));
+        let narrow =
+            |index: usize| u8::try_from(index).expect("there are fewer than 256 verbs and subresources");
+        let subresource = narrow(subresource.map_or(0, |index| index + 1));
 
         let key = RequestSeriesKey {
-            verb: place(verb),
+            verb: narrow(verb),
             kind: kind.map(|kind| kind.id),
             subresource,
             scope,
@@ -146,11 +158,10 @@ impl RequestSeriesKey {
     /// The labels of the same request after its definition has changed; `None` if that has lost the subresource.
     fn moved(self, from: &ServedKind, to: &Arc<ServedKind>) -> Option<RequestLabels> {
         let subresource = match usize::from(self.subresource).checked_sub(1) {
-            Some(at) => {
-                1 + to
-                    .subresources
-                    .iter()
-                    .position(|sub| sub.name == from.subresources[at].name)?
+            Some(index) => {
+                let name = from.subresources[index].name;
+                let new_index = to.subresources.iter().position(|sub| sub.name == name)?;
+                new_index + 1
             }
             None => 0,
         };
@@ -215,10 +226,9 @@ impl DurationHistogram {
     }
 
     fn add(&mut self, other: &Self) {
-        self.buckets
-            .iter_mut()
-            .zip(other.buckets)
-            .for_each(|(sum, count)| *sum += count);
+        for (sum, count) in self.buckets.iter_mut().zip(other.buckets) {
+            *sum += count;
+        }
 
         self.sum += other.sum;
     }
@@ -300,10 +310,12 @@ impl RequestMetrics {
     fn row<T>(&self, labels: &RequestLabels, act: impl FnOnce(&mut RequestSeries) -> T) -> T {
         let mut rows = self.rows.lock().expect("no panic while the lock is held");
 
-        act(rows.entry(labels.key).or_insert_with(|| RequestSeries {
+        let row = rows.entry(labels.key).or_insert_with(|| RequestSeries {
             kind: labels.kind.clone(),
             ..RequestSeries::default()
-        }))
+        });
+
+        act(row)
     }
 
     /// Removes the rows of changed and deleted definitions, each of which keeps a whole schema in memory. The counters of a
@@ -320,34 +332,31 @@ impl RequestMetrics {
         let is_outdated = |kind: &ServedKind| served(kind).is_none_or(|served| served.id != kind.id);
         let mut rows = self.rows.lock().expect("no panic while the lock is held");
 
-        let outdated =
-            rows.extract_if(|_, row| row.running == 0 && row.kind.as_deref().is_some_and(is_outdated));
+        let outdated: Vec<_> = rows
+            .extract_if(|_, row| row.running == 0 && row.kind.as_deref().is_some_and(is_outdated))
+            .collect();
 
-        for (key, row) in outdated.into_iter().collect::<Vec<_>>() {
-            match row
-                .kind
-                .as_deref()
-                .and_then(|kind| key.moved(kind, served(kind)?))
+        for (key, row) in outdated {
+            if let Some(old_kind) = row.kind.as_deref()
+                && let Some(new_kind) = served(old_kind)
+                && let Some(labels) = key.moved(old_kind, new_kind)
             {
-                Some(RequestLabels { key, kind }) => rows
-                    .entry(key)
-                    .or_insert_with(|| RequestSeries {
-                        kind,
-                        ..RequestSeries::default()
-                    })
-                    .add(&row),
-                None => self
-                    .retired
-                    .lock()
-                    .expect("no panic while the lock is held")
-                    .add(&row),
+                let successor = rows.entry(labels.key).or_insert_with(|| RequestSeries {
+                    kind: labels.kind,
+                    ..RequestSeries::default()
+                });
+
+                successor.add(&row);
+            } else {
+                let mut retired = self.retired.lock().expect("no panic while the lock is held");
+                retired.add(&row);
             }
         }
 
         drop(rows);
 
-        self.activity
-            .retain_resources(&catalog.kinds().iter().map(|kind| &*kind.stored_as).collect());
+        let resources = catalog.kinds().iter().map(|kind| &*kind.stored_as).collect();
+        self.activity.retain_resources(&resources);
     }
 
     /// Counts a response. `took` is `None` for long-running requests, whose duration is not measured.
@@ -360,7 +369,9 @@ impl RequestMetrics {
                 row.served.measure(took.whole.saturating_sub(took.waited));
             }
 
-            row.late += u64::from(code == 504);
+            if code == 504 {
+                row.late += 1;
+            }
         });
     }
 

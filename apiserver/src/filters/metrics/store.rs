@@ -95,7 +95,7 @@ pub(crate) fn write(store: &Store, memory_bytes_max: usize, now: Timestamp, out:
 
 fn raft(store: &Store, out: &mut MetricsPage) {
     let progress = store.progress();
-    let vitals = store.vitals();
+    let raft_metrics = store.vitals();
     let is_led = store.leader().is_some() && store.in_contact(std::time::Duration::from_secs(5));
 
     out.gauge(
@@ -170,24 +170,24 @@ fn raft(store: &Store, out: &mut MetricsPage) {
         out.sample(
             "kontiki_raft_elections_total",
             &label("cause", cause.as_str()),
-            vitals.elections_by(cause),
+            raft_metrics.elections_by(cause),
         );
     }
 
     for (word, histogram, help) in [
         (
             "fsync",
-            &vitals.fsync,
+            &raft_metrics.fsync,
             "Time to write and sync a group of log entries.",
         ),
         (
             "append",
-            &vitals.append,
+            &raft_metrics.append,
             "Time until an entry is durable on this server.",
         ),
         (
             "replicate",
-            &vitals.replicate,
+            &raft_metrics.replicate,
             "Time from a proposal until the leader has applied it.",
         ),
     ] {

@@ -27,7 +27,8 @@ pub(crate) fn party(user: &UserInfo) -> &str {
         return &user.name;
     }
 
-    &user.name[..memchr::memrchr(b':', user.name.as_bytes()).expect("the prefix has one")]
+    let last_colon = memchr::memrchr(b':', user.name.as_bytes()).expect("the prefix has one");
+    &user.name[..last_colon]
 }
 
 impl FairSlots {

@@ -95,7 +95,7 @@ pub(crate) struct AdmissionEffects {
 }
 
 impl AdmissionEffects {
-    /// Effects with one precondition.
+    /// Starts with the precondition for the written object itself.
     pub(crate) fn requiring(precondition: Precondition) -> Self {
         Self {
             preconditions: vec![precondition],
@@ -109,8 +109,10 @@ impl AdmissionEffects {
         let mut operations = Vec::with_capacity(self.operations.len() + 1);
         operations.extend(self.operations);
         operations.push(last);
+
         let mut preconditions = Vec::with_capacity(self.preconditions.len());
         preconditions.extend(self.preconditions);
+
         (preconditions, operations)
     }
 }
@@ -144,7 +146,7 @@ impl<'a> WriteAttributes<'a> {
             staging: context.staging.as_deref(),
             codec: &server.codec,
             catalog: &context.catalog,
-            seams: &server.seams,
+            env: &server.env,
             slices: &server.slices,
             reach: server.reach(),
             permissions: &server.permissions,
@@ -166,18 +168,24 @@ impl<'a> WriteAttributes<'a> {
     fn reviewers(&self, phase: AdmissionPhase) -> Vec<&'a Arc<dyn AdmissionReviewer>> {
         let server = &self.context.server;
         let view = server.store.view();
+        let mut concerned = Vec::new();
 
-        let configured = server
-            .reviewers
-            .iter()
-            .filter(|reviewer| reviewer.is_configured(&view, phase));
+        for reviewer in server.reviewers.iter() {
+            if !reviewer.is_configured(&view, phase) {
+                continue;
+            }
 
-        let concerned = configured.filter(|reviewer| match phase {
-            AdmissionPhase::Mutating => reviewer.mutates(&self.target()),
-            AdmissionPhase::Validating => reviewer.validates(&self.target()),
-        });
+            let is_concerned = match phase {
+                AdmissionPhase::Mutating => reviewer.mutates(&self.target()),
+                AdmissionPhase::Validating => reviewer.validates(&self.target()),
+            };
 
-        concerned.collect()
+            if is_concerned {
+                concerned.push(reviewer);
+            }
+        }
+
+        concerned
     }
 
     /// Whether any reviewer may change the object.
@@ -186,32 +194,30 @@ impl<'a> WriteAttributes<'a> {
     }
 
     fn write(&self, notes: &'a ReviewNotes, plugins: &'a RunPlugins<'a>) -> ReviewedWrite<'a> {
+        let staging = self.context.staging.as_ref();
+        let is_in_dry_transaction = staging.is_some_and(|staging| staging.dry_run);
+
         ReviewedWrite {
             target: self.target(),
             name: &self.context.info.path_name,
             user: &self.context.user,
-            dry_run: self.dry_run
-                || self
-                    .context
-                    .staging
-                    .as_ref()
-                    .is_some_and(|staging| staging.dry_run),
+            dry_run: self.dry_run || is_in_dry_transaction,
             options: options::of(self),
             notes,
             plugins,
         }
     }
 
-    /// Passes on what the reviewers said.
+    /// Gives the warnings of the reviewers to the client, and their annotations to the audit log. A refused write has them too.
     fn report(&self, notes: ReviewNotes) {
         let NoteLists {
             warnings,
             annotations,
         } = notes.into_inner();
 
-        warnings
-            .into_iter()
-            .for_each(|text| self.context.warnings.add(text));
+        for warning in warnings {
+            self.context.warnings.add(warning);
+        }
 
         self.context.annotations.add(annotations);
     }
@@ -250,15 +256,14 @@ pub(crate) async fn ask_to_mutate(
     };
 
     plugins(&mut object)?;
-    let notes = ReviewNotes::default();
 
-    // Boxed, so that what few writes need is not part of every write's future.
+    let notes = ReviewNotes::default();
     let _span = context.span("mutating admission");
 
+    // Boxed, so that what few writes need is not part of every write's future.
     let asked = Box::pin(async {
-        tries
-            .mutate(&reviewers, &subject.write(&notes, &plugins), object, old)
-            .await
+        let write = subject.write(&notes, &plugins);
+        tries.mutate(&reviewers, &write, object, old).await
     });
 
     let outcome = asked.await;
@@ -283,9 +288,8 @@ pub(crate) async fn ask_to_validate(
     let _span = subject.context.span("validating admission");
 
     let asked = Box::pin(async {
-        tries
-            .validate(&reviewers, &subject.write(&notes, &|_| Ok(())), object, old)
-            .await
+        let write = subject.write(&notes, &no_plugins);
+        tries.validate(&reviewers, &write, object, old).await
     });
 
     let outcome = asked.await;
@@ -306,14 +310,8 @@ pub(crate) async fn ask_to_delete(
         let _span = subject.context.span("mutating admission");
 
         let asked = Box::pin(async {
-            tries
-                .mutate(
-                    &reviewers,
-                    &subject.write(&notes, &|_| Ok(())),
-                    Tree::Null,
-                    Some(old),
-                )
-                .await
+            let write = subject.write(&notes, &no_plugins);
+            tries.mutate(&reviewers, &write, Tree::Null, Some(old)).await
         });
 
         let outcome = asked.await;
@@ -337,7 +335,7 @@ pub(crate) async fn ask_about(subject: WriteAttributes<'_>, object: Tree) -> Api
     let notes = ReviewNotes::default();
 
     let asked = Box::pin(async {
-        let write = subject.write(&notes, &|_| Ok(()));
+        let write = subject.write(&notes, &no_plugins);
         let mut tries = WriteAttempts::default();
         let object = tries.mutate(&mutating, &write, object, None).await?;
         tries.validate(&validating, &write, &object, None).await?;
@@ -347,6 +345,11 @@ pub(crate) async fn ask_about(subject: WriteAttributes<'_>, object: Tree) -> Api
     let outcome = asked.await;
     subject.report(notes);
     outcome
+}
+
+/// For the reviews in which no plugin has to see the changes of a reviewer.
+fn no_plugins(_object: &mut Tree) -> ApiResult<()> {
+    Ok(())
 }
 
 /// Runs the plugins for a Binding, before the reviewers see it.
@@ -407,7 +410,7 @@ impl<'a> PluginRequest<'a> {
     }
 
     /// Adds an operation on another object to the transaction.
-    pub(crate) fn also(&mut self, operation: mvcc::WriteOperation) {
+    pub(crate) fn add_operation(&mut self, operation: mvcc::WriteOperation) {
         self.effects.operations.push(operation);
     }
 
@@ -491,9 +494,9 @@ pub(crate) fn mutate(review: &mut PluginRequest<'_>, object: &mut Tree, old: Opt
         default_ingress_class::mutate(review, object)
     });
 
-    let is_group = review.is_on("scheduling.k8s.io", "podgroups", Subresource::None);
+    let is_pod_group = review.is_on("scheduling.k8s.io", "podgroups", Subresource::None);
 
-    let protection = if is_group {
+    let protection = if is_pod_group {
         AdmissionPlugin::PodGroupProtection
     } else {
         AdmissionPlugin::StorageObjectInUseProtection
@@ -537,6 +540,7 @@ pub(crate) fn release(review: &mut PluginRequest<'_>, old: &Tree) {
 
 /// Plugins that accept or refuse the object, after the strategy has validated it.
 pub(crate) fn validate(review: &mut PluginRequest<'_>, object: &Tree, old: Option<&Tree>) -> ApiResult<()> {
+    // These two plugins run in `mutate`, which a deletion skips.
     if review.operation == AdmissionOperation::Delete {
         review.run(AdmissionPlugin::NamespaceLifecycle, |review| {
             namespace_lifecycle::admit(review, object)
@@ -612,6 +616,7 @@ pub(crate) fn validate(review: &mut PluginRequest<'_>, object: &Tree, old: Optio
     role_escalation::validate(review, object, old)?;
     policy::validate_params(review, object, old)?;
 
+    // The remaining checks are Kontiki's own, and a standalone server behaves like upstream's.
     if switches.is_standalone() {
         return Ok(());
     }

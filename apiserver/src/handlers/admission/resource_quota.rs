@@ -171,7 +171,7 @@ fn charge(review: &mut PluginRequest<'_>, quota: &Tree, mut charged: Tree) -> Ap
     let codec: &StorageCodec = &review.context.server.codec;
     let operation = mvcc::WriteOperation::Put(codec.object(kind, key.clone(), &charged)?);
     review.require(Precondition::AtRevision(key, revision));
-    review.also(operation);
+    review.add_operation(operation);
     Ok(())
 }
 

@@ -80,6 +80,6 @@ pub(super) fn mutate(review: &PluginRequest<'_>, object: &mut Tree) -> ApiResult
     }
 
     admission::check_mountable_secrets(object, &account).map_err(refuse)?;
-    admission::apply_service_account(object, &account, &clock::suffix(&review.context.server.seams, 5));
+    admission::apply_service_account(object, &account, &clock::suffix(&review.context.server.env, 5));
     Ok(())
 }

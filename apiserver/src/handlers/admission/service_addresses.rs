@@ -6,7 +6,7 @@
 //! Upstream: `pkg/registry/core/service/ipallocator`.
 
 use super::PluginRequest;
-use crate::resources::catalog::{Catalog, ServedKind};
+use crate::resources::catalog::{CORE_GROUP, Catalog, NO_NAMESPACE, ServedKind};
 use crate::resources::clock;
 use crate::resources::storage::codec;
 use json_tree::json;
@@ -85,9 +85,8 @@ pub(super) fn release(review: &mut PluginRequest<'_>, new: Option<&Tree>, old: &
 
         // An address that was reassigned by hand, or has finalizers, is not deleted with this Service.
         if is_parent(&object, old) && tree::list_at(&object, "metadata.finalizers").is_empty() {
-            let revision = entry.revision;
-            review.require(Precondition::AtRevision(key.clone(), revision));
-            review.also(WriteOperation::Delete(key));
+            review.require(Precondition::AtRevision(key.clone(), entry.revision));
+            review.add_operation(WriteOperation::Delete(key));
         }
     }
 }
@@ -115,18 +114,15 @@ pub(crate) fn object(service: &Tree, address: &str) -> Tree {
     })
 }
 
+/// Whether an IPAddress object names this Service as its parent.
 fn is_parent(address: &Tree, service: &Tree) -> bool {
-    let same = |part: &str, of: &str| {
-        tree::str_at(address, &format!("spec.parentRef.{part}")) == tree::str_at(service, of)
-    };
-
     tree::str_at(address, "spec.parentRef.resource") == "services"
-        && same("namespace", "metadata.namespace")
-        && same("name", "metadata.name")
+        && tree::str_at(address, "spec.parentRef.namespace") == tree::str_at(service, "metadata.namespace")
+        && tree::str_at(address, "spec.parentRef.name") == tree::str_at(service, "metadata.name")
 }
 
 fn key(kind: &ServedKind, address: &str) -> Key {
-    Key::new(kind.stored_as.clone(), "", address)
+    Key::new(kind.stored_as.clone(), NO_NAMESPACE, address)
 }
 
 /// Creates the object in the transaction of the Service. The write is refused if it was created since the view was pinned.
@@ -137,24 +133,20 @@ fn hold(review: &mut PluginRequest<'_>, service: &Tree, address: &str) {
 
     let mut object = object(service, address);
     let server = &review.context.server;
+    let now = clock::seconds(review.context.now);
 
     let write = ManagedUpdate {
         manager: "kube-apiserver",
         api_version: &kind.api_version,
         subresource: "",
-        time: &clock::seconds(review.context.now),
+        time: &now,
         reset: &FieldSet::default(),
         others: &[],
     };
 
     fields::update_managers(&kind.schema, None, &mut object, &write);
-    tree::set(&mut object, "metadata.uid", clock::uid(&server.seams));
-
-    tree::set(
-        &mut object,
-        "metadata.creationTimestamp",
-        clock::seconds(review.context.now),
-    );
+    tree::set(&mut object, "metadata.uid", clock::uid(&server.env));
+    tree::set(&mut object, "metadata.creationTimestamp", now);
 
     let key = key(kind, address);
 
@@ -164,12 +156,15 @@ fn hold(review: &mut PluginRequest<'_>, service: &Tree, address: &str) {
         .expect("the object is valid");
 
     review.require(Precondition::Absent(key));
-    review.also(WriteOperation::Put(stored));
+    review.add_operation(WriteOperation::Put(stored));
 }
 
 fn is_held(review: &PluginRequest<'_>, address: IpAddr) -> bool {
-    let kind = review.context.catalog.find(GROUP, "v1", "ipaddresses");
-    kind.is_some_and(|kind| review.view.entry(&key(kind, &address.to_string())).is_some())
+    let Some(kind) = review.context.catalog.find(GROUP, "v1", "ipaddresses") else {
+        return false;
+    };
+
+    review.view.entry(&key(kind, &address.to_string())).is_some()
 }
 
 /// One range of addresses. The base address is never allocated, and for IPv4 neither is the last one.
@@ -179,26 +174,29 @@ struct ServiceIpRange {
     last: u128,
     /// Addresses at the beginning that are only allocated on request or when the rest is full.
     reserved: u128,
+    /// Whether new addresses may be allocated from it.
     usable: bool,
+    /// The range in CIDR notation, for error messages.
     text: String,
 }
 
 impl ServiceIpRange {
-    fn new((base, length): (IpAddr, u8), usable: bool) -> ServiceIpRange {
-        let (family, bits) = if base.is_ipv4() {
-            (ServiceIpFamily::V4, 32u8)
-        } else {
-            (ServiceIpFamily::V6, 128)
+    fn new(base: IpAddr, prefix_length: u8) -> ServiceIpRange {
+        let (family, bits) = match base {
+            IpAddr::V4(_) => (ServiceIpFamily::V4, 32u8),
+            IpAddr::V6(_) => (ServiceIpFamily::V6, 128),
         };
 
-        let text = format!("{base}/{length}");
+        let text = format!("{base}/{prefix_length}");
         let base = number(base);
 
-        let end = base
-            | 1u128
-                .checked_shl(u32::from(bits - length))
-                .map_or(u128::MAX, |size| size - 1);
+        let host_bits = u32::from(bits - prefix_length);
+        let host_mask = match 1u128.checked_shl(host_bits) {
+            Some(size) => size - 1,
+            None => u128::MAX,
+        };
 
+        let end = base | host_mask;
         let size = end - base + 1;
 
         let last = if family == ServiceIpFamily::V4 {
@@ -207,6 +205,7 @@ impl ServiceIpRange {
             end
         };
 
+        // As in upstream, a sixteenth of the range is kept for the addresses that users choose.
         let reserved = if size <= 16 { 0 } else { (size / 16).clamp(16, 256) };
 
         ServiceIpRange {
@@ -214,7 +213,7 @@ impl ServiceIpRange {
             first: base + 1,
             last,
             reserved,
-            usable,
+            usable: true,
             text,
         }
     }
@@ -228,11 +227,10 @@ impl ServiceIpRange {
 
     fn address(&self, value: u128) -> IpAddr {
         match self.family {
-            ServiceIpFamily::V4 => IpAddr::from(
-                u32::try_from(value)
-                    .expect("addresses of an IPv4 range have 32 bits")
-                    .to_be_bytes(),
-            ),
+            ServiceIpFamily::V4 => {
+                let value = u32::try_from(value).expect("addresses of an IPv4 range have 32 bits");
+                IpAddr::from(value.to_be_bytes())
+            }
             ServiceIpFamily::V6 => IpAddr::from(value.to_be_bytes()),
         }
     }
@@ -254,23 +252,28 @@ fn ranges(review: &PluginRequest<'_>) -> Vec<ServiceIpRange> {
 
         return configured
             .iter()
-            .map(|range| ServiceIpRange::new(*range, true))
+            .map(|&(base, prefix_length)| ServiceIpRange::new(base, prefix_length))
             .collect();
     }
 
     objects.sort_by_key(|object| tree::str_at(object, "metadata.name") != service_cidr::DEFAULT);
 
-    let of_object = |object: &Tree| {
+    let mut ranges = Vec::new();
+
+    for object in &objects {
         let usable = service_cidr::is_usable(object);
 
-        service_cidr::ranges(object)
-            .into_iter()
-            .map(move |range| ServiceIpRange::new(range, usable))
-    };
+        for (base, prefix_length) in service_cidr::ranges(object) {
+            let mut range = ServiceIpRange::new(base, prefix_length);
+            range.usable = usable;
+            ranges.push(range);
+        }
+    }
 
-    objects.iter().flat_map(of_object).collect()
+    ranges
 }
 
+/// Checks an address that the user has chosen. The error is upstream's message.
 fn claim_address(
     review: &PluginRequest<'_>,
     ranges: &[ServiceIpRange],
@@ -280,14 +283,18 @@ fn claim_address(
     let address: IpAddr = wanted.parse().map_err(|_| WRONG_NETWORK.to_owned())?;
     let mut candidates = ranges.iter().filter(|range| range.family == family);
 
-    let range = candidates
+    let mut range = candidates
         .clone()
         .find(|range| range.usable && range.contains(address));
 
     // A dry run checks the address against the first range of its family, as upstream.
-    let range = range
-        .or_else(|| candidates.next().filter(|_| review.dry_run))
-        .ok_or(WRONG_NETWORK)?;
+    if range.is_none() && review.dry_run {
+        range = candidates.next();
+    }
+
+    let Some(range) = range else {
+        return Err(WRONG_NETWORK.to_owned());
+    };
 
     if !(range.first..=range.last).contains(&number(address)) || !range.contains(address) {
         return Err(allocation::address_out_of_range(wanted, &range.text));
@@ -313,22 +320,39 @@ fn free_address(
 }
 
 fn free_in(review: &PluginRequest<'_>, range: &ServiceIpRange) -> Option<IpAddr> {
-    let open = range.first + range.reserved;
-    let size = (range.last + 1).saturating_sub(open);
-    let random = &review.context.server.seams.random;
-    let probes = if size == 0 { 0 } else { PROBES };
-    let random = (0..probes).map(|_| open + u128::from(random.next()) % size);
-    let ordered = (open..=range.last).chain(range.first..open);
-    let free = |value: &u128| !is_held(review, range.address(*value));
-    random.chain(ordered).find(free).map(|value| range.address(value))
+    let unreserved_first = range.first + range.reserved;
+    let unreserved_count = (range.last + 1).saturating_sub(unreserved_first);
+
+    // Random addresses rarely collide with those of concurrent writes, and are found at once in a range that is mostly free.
+    if unreserved_count > 0 {
+        let random = &review.context.server.env.random;
+
+        for _ in 0..PROBES {
+            let offset = u128::from(random.next()) % unreserved_count;
+            let address = range.address(unreserved_first + offset);
+
+            if !is_held(review, address) {
+                return Some(address);
+            }
+        }
+    }
+
+    let unreserved = unreserved_first..=range.last;
+    let reserved = range.first..unreserved_first;
+
+    unreserved
+        .chain(reserved)
+        .map(|value| range.address(value))
+        .find(|address| !is_held(review, *address))
 }
 
 /// The IPAddress objects that are missing for Services of an older data directory.
 pub(crate) fn missing(catalog: &Catalog, codec: &codec::StorageCodec, view: &mvcc::View) -> Vec<Tree> {
-    let (Some(services), Some(addresses)) = (
-        catalog.find("", "v1", "services"),
-        catalog.find(GROUP, "v1", "ipaddresses"),
-    ) else {
+    let Some(services) = catalog.find(CORE_GROUP, "v1", "services") else {
+        return Vec::new();
+    };
+
+    let Some(addresses) = catalog.find(GROUP, "v1", "ipaddresses") else {
         return Vec::new();
     };
 
@@ -339,13 +363,11 @@ pub(crate) fn missing(catalog: &Catalog, codec: &codec::StorageCodec, view: &mvc
             continue;
         };
 
-        let held = allocation::held(&service).addresses;
-
-        let lacking = held
-            .iter()
-            .filter(|address| view.entry(&key(addresses, address)).is_none());
-
-        missing.extend(lacking.map(|address| object(&service, address)));
+        for address in &allocation::held(&service).addresses {
+            if view.entry(&key(addresses, address)).is_none() {
+                missing.push(object(&service, address));
+            }
+        }
     }
 
     missing

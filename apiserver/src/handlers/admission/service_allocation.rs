@@ -161,7 +161,7 @@ fn free_port(review: &PluginRequest<'_>, taken: &[i64]) -> Option<i64> {
             && !is_held(review, &node_ports::attribute(*port))
     };
 
-    let random = &review.context.server.seams.random;
+    let random = &review.context.server.env.random;
     let probes = (0..PROBES).map(|_| from + i64::try_from(random.next() % upper).unwrap_or(0));
     probes.chain(from..=high).chain(low..from).find(free)
 }

@@ -274,7 +274,7 @@ async fn a_service_is_resolved_through_its_slices_or_else_its_endpoints() {
         store: &state.store,
         codec: &state.codec,
         catalog: &catalog,
-        seams: &state.seams,
+        env: &state.env,
         slices: &state.slices,
         reach: state.reach(),
     };
@@ -353,7 +353,7 @@ async fn terminating_endpoints_serve_while_no_other_is_ready() {
         store: &state.store,
         codec: &state.codec,
         catalog: &catalog,
-        seams: &state.seams,
+        env: &state.env,
         slices: &state.slices,
         reach: state.reach(),
     };

@@ -51,7 +51,7 @@ pub(crate) async fn serve(
         store: &server.store,
         codec: &server.codec,
         catalog: &context.catalog,
-        seams: &server.seams,
+        env: &server.env,
     };
 
     let address = match services.address(&remote.namespace, &remote.service, remote.port) {

@@ -240,7 +240,7 @@ pub(super) async fn service(context: &RequestContext) -> ApiResult<StreamLocatio
         )));
     }
 
-    let at = usize::try_from(context.server.seams.random.next() % candidates.len() as u64).unwrap_or(0);
+    let at = usize::try_from(context.server.env.random.next() % candidates.len() as u64).unwrap_or(0);
 
     let ResolvedEndpoint {
         host,

@@ -54,7 +54,7 @@ async fn delete_all(server: Arc<ApiServerState>, name: Arc<str>) {
             return;
         }
 
-        let now = clock::seconds(clock::now(&server.seams));
+        let now = clock::seconds(clock::now(&server.env));
 
         let (count, seen) = {
             let view = server.store.view();
@@ -127,7 +127,7 @@ async fn delete_objects(server: &ApiServerState, name: &str, definition: &Tree) 
             None | Some((_, Err(_))) => WriteOperation::Delete(key.clone()),
             Some((_, Ok(object))) if tree::at(&object, "metadata.deletionTimestamp").is_some() => continue,
             Some((kind, Ok(object))) => {
-                let now = clock::now(&server.seams);
+                let now = clock::now(&server.env);
 
                 match deletion::plan(&*kind.strategy, &object, DeletionOptions::default(), now) {
                     DeleteAction::Remove(_) => WriteOperation::Delete(key.clone()),

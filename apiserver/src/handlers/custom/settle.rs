@@ -26,7 +26,7 @@ pub(super) async fn all(server: &ApiServerState, definitions: &mut DefinitionInd
             continue;
         };
 
-        let now = clock::seconds(clock::now(&server.seams));
+        let now = clock::seconds(clock::now(&server.env));
         let others = definitions.others(&name, tree::str_at(&definition, "spec.group"));
 
         let Some(settled) = apiextensions::settle(&definition, others, &now) else {
@@ -53,7 +53,7 @@ pub(crate) async fn write(
     old: &Tree,
     mut new: Tree,
 ) -> bool {
-    record_status(kind, MANAGER, clock::now(&server.seams), &mut new, old);
+    record_status(kind, MANAGER, clock::now(&server.env), &mut new, old);
     let key = entry.object.key.clone();
     let is_finished = kinds::deletion::finished_by_update(&new, old);
 

@@ -26,7 +26,7 @@ pub(super) fn page(server: &ApiServerState, component: &str) -> Option<String> {
         };
 
         text::write(&sources, &mut out);
-        let now = clock::now(&server.seams);
+        let now = clock::now(&server.env);
 
         store::write(
             &server.store,

@@ -28,7 +28,7 @@ pub(super) async fn serve(context: &RequestContext, endpoint: &str) -> ApiResult
 
     let present = || SavedState {
         view: store.view(),
-        time: clock::now(&context.server.seams),
+        time: clock::now(&context.server.env),
     };
 
     saved.keep_start(present).await;

@@ -21,7 +21,7 @@ pub(super) fn report(server: &ApiServerState) -> Tree {
     let store = &server.store;
     let view = store.view();
     let progress = store.progress();
-    let vitals = store.vitals();
+    let raft_metrics = store.vitals();
     let past = store.past();
 
     let election = |election: raft_store::raft_metrics::ObservedElection| {
@@ -34,12 +34,12 @@ pub(super) fn report(server: &ApiServerState) -> Tree {
     let memory = |memory: ProcessMemory| json!({"processBytes": memory.process_bytes, "hostBytes": memory.host_bytes, "isShort": memory.is_short()});
 
     json!({
-        "time": clock::now(&server.seams), "host": server.config.hostname, "version": server.config.version,
+        "time": clock::now(&server.env), "host": server.config.hostname, "version": server.config.version,
         "hasQuorum": server.in_contact(), "isLeader": store.term().is_some(), "isSound": store.is_sound(),
         "term": progress.term, "lastIndex": progress.last_index, "commitIndex": progress.commit_index,
         "appliedIndex": progress.applied_index, "lags": progress.lags.iter().map(lag).collect::<Tree>(),
-        "elections": vitals.elections().into_iter().map(election).collect::<Tree>(),
-        "fsync": times(&vitals.fsync), "replicate": times(&vitals.replicate),
+        "elections": raft_metrics.elections().into_iter().map(election).collect::<Tree>(),
+        "fsync": times(&raft_metrics.fsync), "replicate": times(&raft_metrics.replicate),
         "revision": view.revision().0, "hash": view.hash().to_string(), "objects": view.len(), "bytes": view.bytes(),
         "limitBytes": server.settings.load().memory_bytes_max, "logBytes": progress.log_bytes,
         "snapshotBytes": progress.snapshot_bytes, "freeBytes": store.free_bytes(), "memory": ProcessMemory::now().map(memory),

@@ -100,11 +100,11 @@ pub(crate) async fn page(
         }
         (&Method::POST, "/session") => match Box::pin(begin_session(server, parts)).await {
             Ok(session) => reply::tree(200, PLAIN, &session),
-            Err(error) => reply::failure(&error, ""),
+            Err(error) => reply::failure(&error, reply::NO_ACCEPT_HEADER),
         },
         (&Method::GET | &Method::POST, "/oidc") => match Box::pin(ask_issuer(server, parts, peer)).await {
             Ok(answer) => reply::tree(200, PLAIN, &answer),
-            Err(error) => reply::failure(&error, ""),
+            Err(error) => reply::failure(&error, reply::NO_ACCEPT_HEADER),
         },
         (&Method::GET, _) => {
             let (_, media, content) = FILES
@@ -148,19 +148,16 @@ async fn begin_session(server: &Arc<ApiServerState>, parts: &Parts) -> ApiResult
         .map(HeaderValue::as_bytes)
         .unwrap_or_default();
 
-    let session =
-        server
-            .sessions
-            .begin(code, clock::now(&server.seams))
-            .map_err(|refusal| {
-                match refusal {
+    let session = server
+        .sessions
+        .begin(code, clock::now(&server.env))
+        .map_err(|refusal| match refusal {
             SignInError::Invalid => ApiError::Unauthorized,
             SignInError::TooMany => ApiError::Unavailable(
                 "this user, or the service accounts of its namespace, signed in too often in the last hours"
                     .into(),
             ),
-        }
-            })?;
+        })?;
 
     if server.in_contact() && tokio::time::timeout(RECORD_MAX, was_used(server, &session)).await == Ok(true) {
         return Err(ApiError::Unauthorized);

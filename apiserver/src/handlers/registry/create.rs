@@ -1,13 +1,13 @@
 //! POST of a new object: generates names, sets UID and creation time, and checks that the object does not
 //! exist. The strategy of the kind decides which objects are valid.
 
-use super::propose::{ProposalOutcome, RETRIES_MAX, linearizable, propose};
+use super::propose::{OWN_PRECONDITION, ProposalOutcome, RETRIES_MAX, linearizable, propose};
 use super::{WriteOutcome, body, managed, owners};
 use crate::handlers::admission::{
     self, AdmissionEffects, AdmissionOperation, PluginRequest, WriteAttributes,
 };
 use crate::handlers::custom::conversion;
-use crate::resources::catalog::{DEFINITIONS, ServedKind};
+use crate::resources::catalog::{DEFINITIONS, NO_NAMESPACE, ServedKind};
 use crate::resources::clock;
 use crate::resources::encoding::reply::ApiResponse;
 use crate::resources::request::options::{WriteOptions, WriteVerb};
@@ -84,7 +84,7 @@ pub(crate) fn check_namespace(context: &RequestContext, kind: &ServedKind, tree:
     let requested = if kind.resource.namespaced {
         context.namespace()
     } else {
-        ""
+        NO_NAMESPACE
     };
 
     write::match_namespace(tree, requested).map_err(ApiError::BadRequest)
@@ -109,25 +109,23 @@ pub(super) async fn create_with_managers(
     mut make: impl FnMut() -> ApiResult<Tree>,
     options: &WriteOptions,
 ) -> ApiResult<WriteOutcome> {
-    let mut name_tries = 0;
-    let mut attempts = 0;
+    let mut taken_names = 0;
+    let mut stale_attempts = 0;
     let mut tries = WriteAttempts::default();
     let mut identity = NewObjectIdentity::new(context);
 
     loop {
         let tree = make()?;
 
-        if kind
-            .custom
-            .as_ref()
-            .is_some_and(|custom| custom.definition.terminating)
+        if let Some(custom) = &kind.custom
+            && custom.definition.terminating
         {
             return Err(definition_is_terminating(kind, &tree));
         }
 
         admission::await_default_account(context, kind, &tree).await;
 
-        let generates = tree::str_at(&tree, "metadata.name").is_empty()
+        let is_name_generated = tree::str_at(&tree, "metadata.name").is_empty()
             && !tree::str_at(&tree, "metadata.generateName").is_empty();
 
         let outcome = attempt(context, kind, tree, options, &mut identity, &mut tries).await?;
@@ -135,17 +133,17 @@ pub(super) async fn create_with_managers(
         match outcome {
             CreateOutcome::Done(written) => return Ok(written),
             CreateOutcome::Taken(name) => {
-                name_tries += 1;
+                taken_names += 1;
                 identity.suffix = None;
 
-                if !generates {
+                if !is_name_generated {
                     return Err(ApiError::AlreadyExists {
                         resource: kind.group_resource.clone(),
                         name,
                     });
                 }
 
-                if name_tries == NAMES_MAX {
+                if taken_names == NAMES_MAX {
                     return Err(ApiError::NoFreeName {
                         resource: kind.group_resource.clone(),
                         name,
@@ -153,16 +151,15 @@ pub(super) async fn create_with_managers(
                 }
             }
             CreateOutcome::Stale => {
-                attempts += 1;
+                stale_attempts += 1;
 
+                // Writers that depend on the same object, such as a quota, take turns instead of conflicting again.
                 if tries.turn.is_none() {
                     tries.turn = Some(Box::pin(context.server.turns.take(&context.info.namespace)).await);
                 }
 
-                if attempts == RETRIES_MAX {
-                    return Err(ApiError::Timeout(
-                        "request did not complete within the allotted timeout".into(),
-                    ));
+                if stale_attempts == RETRIES_MAX {
+                    return Err(ApiError::timed_out());
                 }
             }
         }
@@ -177,6 +174,7 @@ enum CreateOutcome {
     Stale,
 }
 
+/// Takes the object through the phases of [`admission`] and proposes it.
 async fn attempt(
     context: &RequestContext,
     kind: &Arc<ServedKind>,
@@ -198,64 +196,27 @@ async fn attempt(
         delete: None,
     };
 
+    // Webhooks can take seconds, so they answer before the view is taken.
     let mut tree = admission::ask_to_mutate(subject, tree, None, tries).await?;
+
     let view = linearizable(context).await?;
     let mut effects = AdmissionEffects::requiring(Precondition::Absent(placeholder(kind)));
     let mut review = PluginRequest::new(context, kind, sub, operation, &view, dry_run, &mut effects);
     require_definition(&mut review, &tree)?;
+
     admission::mutate(&mut review, &mut tree, None)?;
     owners::deduplicate_admitted(context, &mut tree);
-    let now = clock::seconds(context.now);
-    identity.give(context, &mut tree, &now);
-    write::prepare_create(&*kind.strategy, context.catalog.gates, &mut tree);
-
-    if !context.empties.had_labels() {
-        kind.strategy.inherit_labels(&mut tree);
-    }
-
-    kind.strategy.stamp(Subresource::None, &mut tree, None, &now);
+    prepare(context, kind, identity, &mut tree);
     admission::allocate(&mut review, &mut tree, None)?;
 
-    let mut errors = context.validating(kind, || {
-        write::validate_create(&*kind.strategy, &context.empties.get().put_back(&tree))
-    })?;
-
-    errors = context.catalog.gates.relax(&kind.resource, errors);
-
-    if errors.is_empty() && tree::str_at(&tree, "metadata.name").len() > NAME_BYTES_MAX {
-        errors.push(field::too_long(
-            &field::FieldPath::new("metadata.name"),
-            NAME_BYTES_MAX,
-        ));
-    }
-
-    if !errors.is_empty() {
-        let (word, group) = kind.strategy.error_kind();
-
-        return Err(ApiError::invalid(
-            group,
-            word,
-            tree::str_at(&tree, "metadata.name"),
-            &errors,
-        ));
-    }
-
-    kind.strategy
-        .warnings(&tree, None)
-        .into_iter()
-        .for_each(|text| context.warnings.add(text));
-
+    validate(context, kind, &tree)?;
     admission::validate(&mut review, &tree, None)?;
     let charged = admission::charge(&mut review, &tree, None);
     kind.strategy.settle(&mut tree);
+
     let name = tree::str_at(&tree, "metadata.name");
-
-    let key = Key::new(
-        kind.stored_as.clone(),
-        tree::str_at(&tree, "metadata.namespace"),
-        name,
-    );
-
+    let namespace = tree::str_at(&tree, "metadata.namespace");
+    let key = Key::new(kind.stored_as.clone(), namespace, name);
     let taken = view.entry(&key).map(|entry| existing(context, kind, entry));
     drop(view);
 
@@ -274,6 +235,45 @@ async fn attempt(
     store(context, kind, key, tree, effects, options).await
 }
 
+/// Sets the fields that the server and the strategy of the kind choose for a new object.
+fn prepare(context: &RequestContext, kind: &ServedKind, identity: &mut NewObjectIdentity, tree: &mut Tree) {
+    let now = clock::seconds(context.now);
+    identity.assign(context, tree, &now);
+    write::prepare_create(&*kind.strategy, context.catalog.gates, tree);
+
+    if !context.empties.had_labels() {
+        kind.strategy.inherit_labels(tree);
+    }
+
+    kind.strategy.stamp(Subresource::None, tree, None, &now);
+}
+
+/// Applies the validation of the kind. Only a valid object gets the warnings of the kind.
+fn validate(context: &RequestContext, kind: &Arc<ServedKind>, tree: &Tree) -> ApiResult<()> {
+    let errors = context.validating(kind, || {
+        write::validate_create(&*kind.strategy, &context.empties.get().put_back(tree))
+    })?;
+
+    let mut errors = context.catalog.gates.relax(&kind.resource, errors);
+    let name = tree::str_at(tree, "metadata.name");
+
+    if errors.is_empty() && name.len() > NAME_BYTES_MAX {
+        let path = field::FieldPath::new("metadata.name");
+        errors.push(field::too_long(&path, NAME_BYTES_MAX));
+    }
+
+    if !errors.is_empty() {
+        let (kind_name, group) = kind.strategy.error_kind();
+        return Err(ApiError::invalid(group, kind_name, name, &errors));
+    }
+
+    for warning in kind.strategy.warnings(tree, None) {
+        context.warnings.add(warning);
+    }
+
+    Ok(())
+}
+
 /// As in upstream, a resourceVersion that is zero or not a number is dropped.
 fn check_has_no_revision(tree: &mut Tree) -> ApiResult<()> {
     let revision = tree::str_at(tree, "metadata.resourceVersion");
@@ -290,7 +290,8 @@ fn check_has_no_revision(tree: &mut Tree) -> ApiResult<()> {
 
 /// A precondition with this key is replaced once the name of the object is known.
 fn placeholder(kind: &ServedKind) -> Key {
-    Key::new(kind.stored_as.clone(), "", "")
+    let unknown_name = "";
+    Key::new(kind.stored_as.clone(), NO_NAMESPACE, unknown_name)
 }
 
 async fn store(
@@ -307,24 +308,25 @@ async fn store(
         check_size()?;
         let settled = empties::settled(&kind.schema, Cow::Owned(tree)).into_owned();
         let read = Box::pin(conversion::as_if_stored(&context.server, kind, key, settled));
-        return Ok(CreateOutcome::Done(WriteOutcome::NotStored(read.await?, true)));
+        return Ok(CreateOutcome::Done(WriteOutcome::WouldCreate(read.await?)));
     }
 
-    effects.preconditions[0] = Precondition::Absent(key.clone());
+    effects.preconditions[OWN_PRECONDITION] = Precondition::Absent(key.clone());
     let name = key.name.clone();
+
+    // The tree is much larger than its encoding, and is not kept while the write is replicated.
     let object = encode(context, kind, key, &tree, check_size).await?;
     drop(tree);
+
     let (preconditions, operations) = effects.with(mvcc::WriteOperation::Put(object));
 
     match propose(context, preconditions, operations).await? {
         ProposalOutcome::Applied(entries, _) => {
             let entry = entries.into_iter().last().expect("one operation, one entry");
-
-            Ok(CreateOutcome::Done(WriteOutcome::Created(
-                in_version(context, kind, entry).await?,
-            )))
+            let entry = in_version(context, kind, entry).await?;
+            Ok(CreateOutcome::Done(WriteOutcome::Created(entry)))
         }
-        ProposalOutcome::Refused(0) => Ok(CreateOutcome::Taken(name.to_string())),
+        ProposalOutcome::Refused(OWN_PRECONDITION) => Ok(CreateOutcome::Taken(name.to_string())),
         ProposalOutcome::Refused(_) => Ok(CreateOutcome::Stale),
     }
 }
@@ -343,11 +345,9 @@ pub(super) async fn encode(
     }
 
     let object = context.server.codec.object(kind, key, tree);
+    let is_small = matches!(&object, Ok(object) if object.bytes.len() <= SMALL_BYTES_MAX);
 
-    if !object
-        .as_ref()
-        .is_ok_and(|object| object.bytes.len() <= SMALL_BYTES_MAX)
-    {
+    if !is_small {
         check_size()?;
     }
 
@@ -380,7 +380,7 @@ fn existing(context: &RequestContext, kind: &ServedKind, entry: &Entry) -> ApiRe
     Ok(CreateOutcome::Taken(name))
 }
 
-/// Sets the name, UID and creation time of a new object.
+/// The generated parts of a new object. All attempts use the same ones.
 struct NewObjectIdentity {
     uid: String,
     /// End of a generated name; another one when the name is in use.
@@ -390,47 +390,42 @@ struct NewObjectIdentity {
 impl NewObjectIdentity {
     fn new(context: &RequestContext) -> Self {
         Self {
-            uid: clock::uid(&context.server.seams),
+            uid: clock::uid(&context.server.env),
             suffix: None,
         }
     }
 
-    /// Sets the object's name, uid and time.
-    fn give(&mut self, context: &RequestContext, tree: &mut Tree, now: &str) {
+    /// Sets the uid and the creation time, and the name if the client asks for a generated one.
+    fn assign(&mut self, context: &RequestContext, tree: &mut Tree, now: &str) {
         static KEYS: LazyLock<[json_tree::JsonKey; 3]> =
             LazyLock::new(|| ["metadata", "uid", "creationTimestamp"].map(json_tree::JsonKey::from));
 
         let prefix = tree::str_at(tree, "metadata.generateName");
 
         if tree::str_at(tree, "metadata.name").is_empty() && !prefix.is_empty() {
-            let short = prefix
-                .char_indices()
-                .nth(PREFIX_MAX)
-                .map_or(prefix, |(end, _)| &prefix[..end]);
+            let short = match prefix.char_indices().nth(PREFIX_MAX) {
+                Some((end, _)) => &prefix[..end],
+                None => prefix,
+            };
 
             let suffix = self
                 .suffix
-                .get_or_insert_with(|| clock::suffix(&context.server.seams, SUFFIX));
+                .get_or_insert_with(|| clock::suffix(&context.server.env, SUFFIX));
 
             let name = [short, suffix.as_str()].concat();
             tree::set(tree, "metadata.name", name);
         }
 
-        let [metadata, uid, created] = &*KEYS;
+        let [metadata_key, uid_key, created_key] = &*KEYS;
 
-        match tree
-            .as_object_mut()
-            .and_then(|object| object.get_key_mut(metadata))
+        if let Some(object) = tree.as_object_mut()
+            && let Some(Tree::Object(metadata)) = object.get_key_mut(metadata_key)
         {
-            Some(Tree::Object(metadata)) => {
-                metadata.put(uid.clone(), self.uid.as_str().into());
-                metadata.put(created.clone(), now.into());
-            }
-            _ => tree::set(
-                tree,
-                "metadata",
-                json!({"uid": self.uid, "creationTimestamp": now}),
-            ),
+            metadata.put(uid_key.clone(), self.uid.as_str().into());
+            metadata.put(created_key.clone(), now.into());
+        } else {
+            let metadata = json!({"uid": self.uid, "creationTimestamp": now});
+            tree::set(tree, "metadata", metadata);
         }
     }
 }
@@ -446,7 +441,7 @@ fn require_definition(review: &mut PluginRequest<'_>, tree: &Tree) -> ApiResult<
     }
 
     let entry = view
-        .find(DEFINITIONS, "", &kind.stored_as)
+        .find(DEFINITIONS, NO_NAMESPACE, &kind.stored_as)
         .ok_or(ApiError::NoSuchResource)?;
 
     if entry.revision != kind.defined_at && review.context.server.codec.deleted_version(entry)?.is_some() {

@@ -28,8 +28,17 @@ pub(super) enum DeleteOutcome {
     Deleted(Arc<Entry>, Tree),
     /// The object is marked for deletion and waits for its grace period or finalizers.
     Waiting(Arc<Entry>),
-    /// Result of a dry run: the content, and whether the object would be deleted at once.
-    DryRun(Tree, bool),
+    /// Nothing was written. Contains the content that the object would have.
+    DryRun(Tree, DeleteEffect),
+}
+
+/// What a deletion does to the stored object.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum DeleteEffect {
+    /// The object stays until its grace period has passed and its finalizers are removed.
+    Marked,
+    /// The object is removed at once.
+    Removed,
 }
 
 /// Deletes the object in the request path.
@@ -55,13 +64,16 @@ pub(super) async fn delete(
     )
     .await?;
 
-    let (content, gone) = match &deleted {
-        DeleteOutcome::Deleted(_, tree) => (ResponseContent::Tree(tree), true),
-        DeleteOutcome::Waiting(entry) => (ResponseContent::Entry(entry, entry.revision), false),
-        DeleteOutcome::DryRun(tree, gone) => (ResponseContent::Tree(tree), *gone),
+    let (content, effect) = match &deleted {
+        DeleteOutcome::Deleted(_, tree) => (ResponseContent::Tree(tree), DeleteEffect::Removed),
+        DeleteOutcome::Waiting(entry) => (
+            ResponseContent::Entry(entry, entry.revision),
+            DeleteEffect::Marked,
+        ),
+        DeleteOutcome::DryRun(tree, effect) => (ResponseContent::Tree(tree), *effect),
     };
 
-    if gone && !kind.strategy.returns_deleted_object() {
+    if effect == DeleteEffect::Removed && !kind.strategy.returns_deleted_object() {
         let uid = match &deleted {
             DeleteOutcome::Deleted(entry, _) | DeleteOutcome::Waiting(entry) => entry.object.uid.to_string(),
             DeleteOutcome::DryRun(tree, _) => tree::str_at(tree, "metadata.uid").to_owned(),
@@ -75,21 +87,18 @@ pub(super) async fn delete(
             ..StatusDetails::default()
         };
 
-        return Ok(reply::tree(
-            200,
-            negotiate::AcceptedMedia {
-                shape: negotiate::ResponseShape::Full,
-                ..accepted
-            },
-            &status::success(&details),
-        ));
+        // A Status has no Table and no partial form.
+        let accepted = negotiate::AcceptedMedia {
+            shape: negotiate::ResponseShape::Full,
+            ..accepted
+        };
+
+        return Ok(reply::tree(200, accepted, &status::success(&details)));
     }
 
-    let code = if !gone && options.orphan_dependents == Some(false) {
-        202
-    } else {
-        200
-    };
+    // As in upstream, only a client that has set the deprecated `orphanDependents` to false gets 202 Accepted.
+    let is_accepted = effect == DeleteEffect::Marked && options.orphan_dependents == Some(false);
+    let code = if is_accepted { 202 } else { 200 };
 
     context.show(kind, accepted, code, content)
 }
@@ -143,7 +152,7 @@ pub(super) async fn delete_key(
     Err(ApiError::conflict(&kind.group_resource, &key.name, MODIFIED))
 }
 
-/// One try of a deletion.
+/// One attempt to delete the version of an object that is in `entry`.
 struct DeleteAttempt<'a> {
     context: &'a RequestContext,
     kind: &'a Arc<ServedKind>,
@@ -177,11 +186,12 @@ impl DeleteAttempt<'_> {
             old => old?,
         };
 
-        let mut effects = AdmissionEffects::requiring(Precondition::AtRevision(key.clone(), entry.revision));
+        let mut admitted = AdmissionEffects::requiring(Precondition::AtRevision(key.clone(), entry.revision));
+
         let sub = Subresource::None;
         let operation = AdmissionOperation::Delete;
         let dry_run = options.dry_run;
-        let mut review = PluginRequest::new(context, kind, sub, operation, &view, dry_run, &mut effects);
+        let mut review = PluginRequest::new(context, kind, sub, operation, &view, dry_run, &mut admitted);
 
         if admission == DeleteAdmission::Needed {
             admission::validate(&mut review, &Tree::Null, Some(&old))?;
@@ -196,12 +206,10 @@ impl DeleteAttempt<'_> {
         drop(view);
 
         if admission == DeleteAdmission::Needed {
-            let sub = sub.as_str();
-
             let subject = WriteAttributes {
                 context,
                 kind,
-                sub,
+                sub: sub.as_str(),
                 operation,
                 dry_run,
                 delete: Some(options),
@@ -210,22 +218,24 @@ impl DeleteAttempt<'_> {
             admission::ask_to_delete(subject, &old, tries).await?;
         }
 
-        let (tree, gone) = match planned {
-            DeleteAction::Pending if dry_run => return Ok(Some(DeleteOutcome::DryRun(old, false))),
+        let (tree, effect) = match planned {
+            DeleteAction::Pending if dry_run => {
+                return Ok(Some(DeleteOutcome::DryRun(old, DeleteEffect::Marked)));
+            }
             DeleteAction::Pending => return Ok(Some(DeleteOutcome::Waiting(entry.clone()))),
-            DeleteAction::Mark(tree) => (tree, false),
-            DeleteAction::Remove(tree) => (tree, true),
+            DeleteAction::Mark(tree) => (tree, DeleteEffect::Marked),
+            DeleteAction::Remove(tree) => (tree, DeleteEffect::Removed),
         };
 
         if dry_run {
-            return Ok(Some(DeleteOutcome::DryRun(tree, gone)));
+            return Ok(Some(DeleteOutcome::DryRun(tree, effect)));
         }
 
-        if !gone && tree == old {
+        if effect == DeleteEffect::Marked && tree == old {
             return Ok(Some(DeleteOutcome::Waiting(entry.clone())));
         }
 
-        self.store(tree, gone, effects).await
+        self.store(tree, effect, admitted).await
     }
 
     /// Deletes an object that cannot be decrypted or parsed. As in upstream, its finalizers and admission are skipped, because
@@ -239,45 +249,49 @@ impl DeleteAttempt<'_> {
         let tree = json_tree::json!({"metadata": metadata});
 
         if self.options.dry_run {
-            return Ok(Some(DeleteOutcome::DryRun(tree, true)));
+            return Ok(Some(DeleteOutcome::DryRun(tree, DeleteEffect::Removed)));
         }
 
         tracing::warn!(%key, "deleting an object that cannot be read");
-        let effects = AdmissionEffects::requiring(Precondition::AtRevision(key, self.entry.revision));
-        self.store(tree, true, effects).await
+        let admitted = AdmissionEffects::requiring(Precondition::AtRevision(key, self.entry.revision));
+        self.store(tree, DeleteEffect::Removed, admitted).await
     }
 
+    /// Returns `None` if a precondition has failed.
     async fn store(
         &self,
-        tree: Tree,
-        gone: bool,
-        effects: AdmissionEffects,
+        mut tree: Tree,
+        effect: DeleteEffect,
+        admitted: AdmissionEffects,
     ) -> ApiResult<Option<DeleteOutcome>> {
         let key = self.entry.object.key.clone();
 
-        let operation = if gone {
-            mvcc::WriteOperation::Delete(key)
-        } else {
-            mvcc::WriteOperation::Put(create::encode(self.context, self.kind, key, &tree, || Ok(())).await?)
+        let operation = match effect {
+            DeleteEffect::Removed => mvcc::WriteOperation::Delete(key),
+            DeleteEffect::Marked => {
+                // An object that exceeds the size limits must remain deletable.
+                let accept_any_size = || Ok(());
+                let object = create::encode(self.context, self.kind, key, &tree, accept_any_size).await?;
+                mvcc::WriteOperation::Put(object)
+            }
         };
 
-        let (preconditions, operations) = effects.with(operation);
+        let (preconditions, operations) = admitted.with(operation);
 
-        match propose(self.context, preconditions, operations).await? {
-            ProposalOutcome::Applied(entries, last) => {
-                let stored = entries.into_iter().last().expect("one operation, one entry");
+        let (entries, revision) = match propose(self.context, preconditions, operations).await? {
+            ProposalOutcome::Applied(entries, revision) => (entries, revision),
+            ProposalOutcome::Refused(_) => return Ok(None),
+        };
 
-                if gone {
-                    let mut tree = tree;
-                    crate::resources::storage::codec::set_revision(&mut tree, last);
-                    return Ok(Some(DeleteOutcome::Deleted(stored, tree)));
-                }
+        let entry = entries.into_iter().last().expect("one operation, one entry");
 
-                let stored = create::in_version(self.context, self.kind, stored).await?;
-                Ok(Some(DeleteOutcome::Waiting(stored)))
-            }
-            ProposalOutcome::Refused(_) => Ok(None),
+        if effect == DeleteEffect::Removed {
+            crate::resources::storage::codec::set_revision(&mut tree, revision);
+            return Ok(Some(DeleteOutcome::Deleted(entry, tree)));
         }
+
+        let entry = create::in_version(self.context, self.kind, entry).await?;
+        Ok(Some(DeleteOutcome::Waiting(entry)))
     }
 }
 
@@ -285,16 +299,16 @@ impl DeleteAttempt<'_> {
 /// the finalizers in its spec are removed, too.
 fn plan(context: &RequestContext, kind: &ServedKind, old: &Tree, options: &DeleteOptions) -> DeleteAction {
     let now = context.now;
+    let is_marked = || tree::at(old, "metadata.deletionTimestamp").is_some();
 
-    if &*kind.stored_as == DEFINITIONS && tree::at(old, "metadata.deletionTimestamp").is_none() {
+    if &*kind.stored_as == DEFINITIONS && !is_marked() {
         return DeleteAction::Mark(kinds::apiextensions::mark(old, &clock::seconds(now)));
     }
 
-    if &*kind.stored_as != "namespaces"
-        || (tree::at(old, "metadata.deletionTimestamp").is_some() && namespace_is_finished(kind, old))
-    {
+    if &*kind.stored_as != "namespaces" || (is_marked() && namespace_is_finished(kind, old)) {
         let mut options = options.deletion();
 
+        // Without a garbage collector, nothing would remove a finalizer that the options add.
         if !context.server.config.switches.collects_garbage {
             options.propagation = Some(present_propagation(old));
             options.orphan_dependents = None;
@@ -305,33 +319,31 @@ fn plan(context: &RequestContext, kind: &ServedKind, old: &Tree, options: &Delet
 
     let mut tree = old.clone();
 
-    if tree::at(&tree, "metadata.deletionTimestamp").is_none() {
+    if !is_marked() {
         tree::set(&mut tree, "metadata.deletionTimestamp", clock::seconds(now));
     }
 
     tree::set(&mut tree, "status.phase", "Terminating");
-    collect_finalizers(&mut tree, options);
+    add_collector_finalizer(&mut tree, options);
     DeleteAction::Mark(tree)
 }
 
 /// The policy that leaves the finalizers of an object as they are.
 fn present_propagation(object: &Tree) -> deletion::PropagationPolicy {
-    let policy = |finalizer| match finalizer {
-        "orphan" => Some(deletion::PropagationPolicy::Orphan),
-        "foregroundDeletion" => Some(deletion::PropagationPolicy::Foreground),
-        _ => None,
-    };
+    for finalizer in tree::strings_at(object, "metadata.finalizers") {
+        match finalizer {
+            "orphan" => return deletion::PropagationPolicy::Orphan,
+            "foregroundDeletion" => return deletion::PropagationPolicy::Foreground,
+            _ => {}
+        }
+    }
 
-    let found = tree::strings_at(object, "metadata.finalizers")
-        .into_iter()
-        .find_map(policy);
-
-    found.unwrap_or(deletion::PropagationPolicy::Background)
+    deletion::PropagationPolicy::Background
 }
 
 /// Adds the garbage collector's finalizer to a namespace if the delete options demand it.
-fn collect_finalizers(tree: &mut Tree, options: &DeleteOptions) {
-    let word = match (options.orphan_dependents, options.propagation) {
+fn add_collector_finalizer(tree: &mut Tree, options: &DeleteOptions) {
+    let finalizer = match (options.orphan_dependents, options.propagation) {
         (Some(true), _) | (_, Some(deletion::PropagationPolicy::Orphan)) => "orphan",
         (_, Some(deletion::PropagationPolicy::Foreground)) => "foregroundDeletion",
         _ => return,
@@ -342,8 +354,8 @@ fn collect_finalizers(tree: &mut Tree, options: &DeleteOptions) {
         .map(str::to_owned)
         .collect();
 
-    if !finalizers.iter().any(|have| have == word) {
-        finalizers.push(word.to_owned());
+    if !finalizers.iter().any(|have| have == finalizer) {
+        finalizers.push(finalizer.to_owned());
         tree::set(tree, "metadata.finalizers", json_tree::json!(finalizers));
     }
 }
@@ -352,7 +364,9 @@ fn check_preconditions(kind: &ServedKind, entry: &Entry, options: &DeleteOptions
     let name = &entry.object.key.name;
     let have = &entry.object.uid;
 
-    if let Some(uid) = options.uid.as_deref().filter(|uid| *uid != &**have) {
+    if let Some(uid) = options.uid.as_deref()
+        && uid != &**have
+    {
         if &*kind.stored_as == "namespaces" {
             let text = format!("Precondition failed: UID in precondition: {uid}, UID in object meta: {have}");
             return Err(ApiError::conflict(&kind.group_resource, name, text));
@@ -367,10 +381,8 @@ fn check_preconditions(kind: &ServedKind, entry: &Entry, options: &DeleteOptions
 
     let have = entry.revision;
 
-    if let Some(revision) = options
-        .revision
-        .as_deref()
-        .filter(|revision| **revision != have.to_string())
+    if let Some(revision) = options.revision.as_deref()
+        && *revision != have.to_string()
     {
         let text = format!(
             "the ResourceVersion in the precondition ({revision}) does not match the ResourceVersion in record ({have}). The object might have been modified"

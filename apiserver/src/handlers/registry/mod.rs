@@ -2,6 +2,10 @@
 //! subresources of objects. What differs between kinds is in their strategies; the renderer encodes
 //! responses.
 //!
+//! [`serve`] selects the handler of a verb. Each write reads one view of the store, decides on it, and proposes a transaction
+//! whose preconditions say what it has read. If the store refuses the transaction, the handler starts again. [`create`] is the
+//! shortest example.
+//!
 //! Upstream: `k8s.io/apiserver/pkg/endpoints/handlers`, `k8s.io/apiserver/pkg/registry/generic/registry`.
 
 mod apply;
@@ -60,9 +64,10 @@ pub(crate) enum WriteOutcome {
     Created(Arc<Entry>),
     /// The object was updated, or nothing changed.
     Updated(Arc<Entry>),
-    /// Nothing is stored: the result of a dry run, with whether the object would be created, or the last
-    /// content of an object that was deleted by an update.
-    NotStored(Tree, bool),
+    /// A dry run would have created this object.
+    WouldCreate(Tree),
+    /// The result of the dry run of an update, or the last content of an object that an update has deleted.
+    NotStored(Tree),
 }
 
 /// Handles a request for a resource or a subresource of an object.
@@ -80,10 +85,9 @@ pub(crate) async fn serve(
         return components::serve(context, kind, target.verb);
     }
 
-    history::check_query(
-        context,
-        matches!(target.verb, ResourceVerb::Get | ResourceVerb::List) && target.sub != Subresource::Scale,
-    )?;
+    let is_read = matches!(target.verb, ResourceVerb::Get | ResourceVerb::List);
+    let has_history = is_read && target.sub != Subresource::Scale;
+    history::check_query(context, has_history)?;
 
     // Each handler is boxed; otherwise the future of a GET would be as large as that of the largest handler.
     let answer: BoxFuture<'_, ApiResult<ApiResponse>> = match (target.verb, target.sub) {
@@ -115,7 +119,11 @@ pub(crate) async fn serve(
 /// attempt.
 fn first_then(first: Tree, again: impl Fn() -> ApiResult<Tree>) -> impl FnMut() -> ApiResult<Tree> {
     let mut first = Some(first);
-    move || first.take().map_or_else(&again, Ok)
+
+    move || match first.take() {
+        Some(tree) => Ok(tree),
+        None => again(),
+    }
 }
 
 impl RequestContext {
@@ -159,12 +167,9 @@ impl RequestContext {
             IncludeObjectPolicy::Metadata
         };
 
-        let codec = &self.server.codec;
-        let forms = &self.server.forms;
-
         Ok(ObjectRenderer {
-            codec,
-            forms,
+            codec: &self.server.codec,
+            forms: &self.server.forms,
             kind,
             accepted,
             include,
@@ -195,12 +200,8 @@ impl RequestContext {
         entry: &Entry,
     ) -> ApiResult<ApiResponse> {
         if kind.translation.is_none() {
-            return self.show(
-                kind,
-                accepted,
-                code,
-                ResponseContent::Entry(entry, entry.revision),
-            );
+            let content = ResponseContent::Entry(entry, entry.revision);
+            return self.show(kind, accepted, code, content);
         }
 
         let tree = self.server.codec.tree(kind, entry, entry.revision)?;
@@ -220,12 +221,8 @@ impl RequestContext {
                 self.show_fresh(kind, accepted, 201, entry)
             }
             WriteOutcome::Updated(entry) => self.show_fresh(kind, accepted, 200, entry),
-            WriteOutcome::NotStored(tree, created) => self.show(
-                kind,
-                accepted,
-                if *created { 201 } else { 200 },
-                ResponseContent::Tree(tree),
-            ),
+            WriteOutcome::WouldCreate(tree) => self.show(kind, accepted, 201, ResponseContent::Tree(tree)),
+            WriteOutcome::NotStored(tree) => self.show(kind, accepted, 200, ResponseContent::Tree(tree)),
         }
     }
 }

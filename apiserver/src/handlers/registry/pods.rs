@@ -146,12 +146,7 @@ async fn bind_once(
         let wanted = tree::str_at(wanted, path);
 
         if !wanted.is_empty() && wanted != have {
-            return Err(super::update::failed_precondition(
-                kind,
-                key,
-                field,
-                (wanted, have),
-            ));
+            return Err(super::update::failed_precondition(kind, key, field, wanted, have));
         }
     }
 

@@ -16,6 +16,9 @@ pub(crate) const ATTEMPTS_MAX: usize = 5;
 /// is also the number of concurrent writers to an object that can succeed.
 pub(super) const RETRIES_MAX: usize = 1000;
 
+/// Index of the precondition for the written object itself. The others are for the objects that admission has read.
+pub(super) const OWN_PRECONDITION: usize = 0;
+
 /// How long a read waits for a revision that this server does not have yet.
 const WAIT_SECONDS_MAX: u64 = 3;
 
@@ -66,7 +69,7 @@ pub(crate) enum ProposalOutcome {
     Refused(usize),
 }
 
-/// Proposes a transaction with the fence of the request.
+/// Proposes a transaction with the fence of the request. A request that is part of a larger transaction only stages its writes.
 pub(crate) async fn propose(
     context: &RequestContext,
     preconditions: Vec<Precondition>,
@@ -82,23 +85,19 @@ pub(crate) async fn propose(
             capacity::check(context, &operations)?;
             let origin = Arc::new(context.origin());
 
-            if let Some(main) = operations.last() {
-                context
-                    .server
-                    .metrics
-                    .activity
-                    .written(&main.key().resource, &origin.client);
+            // The last operation is the one that the client has asked for.
+            if let Some(requested) = operations.last() {
+                let activity = &context.server.metrics.activity;
+                activity.written(&requested.key().resource, &origin.client);
             }
 
             let _span = context.span("replicate");
-            let fence = context.fence;
-            let origin = Some(origin);
 
             let transaction = Transaction {
                 preconditions,
                 operations,
-                fence,
-                origin,
+                fence: context.fence,
+                origin: Some(origin),
             };
 
             context.server.store.propose_in(context.epoch, transaction).await
@@ -107,26 +106,29 @@ pub(crate) async fn propose(
 
     match outcome {
         Ok(CommandOutcome::Applied { entries, last, .. }) => Ok(ProposalOutcome::Applied(entries, last)),
-        Ok(CommandOutcome::Refused { .. })
-            if context
-                .epoch
-                .is_some_and(|epoch| !context.server.store.is_in(epoch)) =>
-        {
-            Err(crate::state::saved::abandoned())
-        }
-        Ok(CommandOutcome::Refused {
-            precondition: mvcc::REFUSED_BY_FENCE,
-            ..
-        }) => Err(ApiError::Unavailable(
-            "the client is no longer the leader in its term".into(),
-        )),
-        Ok(CommandOutcome::Refused { precondition, .. }) => Ok(ProposalOutcome::Refused(precondition)),
+        Ok(CommandOutcome::Refused { precondition, .. }) => refusal(context, precondition),
         Err(error @ ProposeError::TooLarge { .. }) => {
             Err(ApiError::TooLarge(format!("Request entity too large: {error}")))
         }
-        Err(ProposeError::Unknown) => Err(ApiError::Timeout(
-            "request did not complete within the allotted timeout".into(),
-        )),
+        Err(ProposeError::Unknown) => Err(ApiError::timed_out()),
         Err(error) => Err(ApiError::Unavailable(error.to_string())),
     }
+}
+
+/// Tells a failed precondition, after which the handler tries again, from the refusals that no further attempt can overcome.
+fn refusal(context: &RequestContext, precondition: usize) -> ApiResult<ProposalOutcome> {
+    // A server for tests has returned to a saved state since the request began.
+    if let Some(epoch) = context.epoch
+        && !context.server.store.is_in(epoch)
+    {
+        return Err(crate::state::saved::abandoned());
+    }
+
+    if precondition == mvcc::REFUSED_BY_FENCE {
+        return Err(ApiError::Unavailable(
+            "the client is no longer the leader in its term".into(),
+        ));
+    }
+
+    Ok(ProposalOutcome::Refused(precondition))
 }

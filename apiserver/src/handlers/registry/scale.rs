@@ -131,8 +131,11 @@ pub(super) async fn update(
     update::check_name(context, &wanted)?;
 
     let written = update::apply(context, kind, Subresource::Scale, &options, |old| {
-        if let Some(uids) = other_uid(&wanted, old) {
-            return Err(update::failed_precondition(kind, &context.key(kind), "UID", uids));
+        if let Some((wanted_uid, stored_uid)) = other_uid(&wanted, old) {
+            let key = context.key(kind);
+            return Err(update::failed_precondition(
+                kind, &key, "UID", wanted_uid, stored_uid,
+            ));
         }
 
         let current = of(context, kind, old)?;
@@ -299,7 +302,7 @@ fn answer(
         WriteOutcome::Created(entry) | WriteOutcome::Updated(entry) => {
             ResponseContent::Entry(entry, entry.revision)
         }
-        WriteOutcome::NotStored(tree, _) => ResponseContent::Tree(tree),
+        WriteOutcome::WouldCreate(tree) | WriteOutcome::NotStored(tree) => ResponseContent::Tree(tree),
     };
 
     show(

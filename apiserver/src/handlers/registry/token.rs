@@ -78,7 +78,7 @@ pub(super) async fn create(
     let mut effects = AdmissionEffects::default();
     let mut review = PluginRequest::new(context, kind, sub, operation, &view, dry_run, &mut effects);
     admission::mutate(&mut review, &mut wanted, None)?;
-    let id = clock::uid(&context.server.seams);
+    let id = clock::uid(&context.server.env);
     let settings = context.server.settings.load_full();
     let tokens = &settings.tokens;
     let extends = settings.extends_tokens;

@@ -2,7 +2,7 @@
 //! then writes it, does nothing or completes a deletion.
 
 use super::body::ExpectedKind;
-use super::propose::{ProposalOutcome, RETRIES_MAX, linearizable, propose};
+use super::propose::{OWN_PRECONDITION, ProposalOutcome, RETRIES_MAX, linearizable, propose};
 use super::{WriteOutcome, body, create, first_then, managed, owners};
 use crate::handlers::admission::{
     self, AdmissionEffects, AdmissionOperation, PluginRequest, WriteAttributes,
@@ -54,10 +54,10 @@ pub(super) async fn update(
 
     // An invalid body is reported even if the object does not exist.
     let mut wanted = first_then(read()?, read);
-    let creates = sub == Subresource::None && kind.strategy.create_on_update();
+    let may_create = sub == Subresource::None && kind.strategy.create_on_update();
 
     let written = match apply(context, kind, sub, &options, |_| wanted()).await {
-        Err(ApiError::NotFound { name, .. }) if creates && name == context.info.path_name => {
+        Err(ApiError::NotFound { name, .. }) if may_create && name == context.info.path_name => {
             Box::pin(create_on_update(context, kind, wanted()?, &options)).await?
         }
         outcome => outcome?,
@@ -94,15 +94,12 @@ fn attributes<'a>(
     sub: Subresource,
     options: &WriteOptions,
 ) -> WriteAttributes<'a> {
-    let operation = AdmissionOperation::Update;
-    let dry_run = options.dry_run;
-
     WriteAttributes {
         context,
         kind,
         sub: sub.as_str(),
-        operation,
-        dry_run,
+        operation: AdmissionOperation::Update,
+        dry_run: options.dry_run,
         delete: None,
     }
 }
@@ -118,7 +115,9 @@ async fn create_on_update(
     let uid = tree::str_at(&wanted, "metadata.uid").to_owned();
 
     if !uid.is_empty() {
-        return Err(other_uid(context, kind, &uid, ""));
+        // No object is stored, and upstream compares the uid with an empty one.
+        let stored_uid = "";
+        return Err(other_uid(context, kind, &uid, stored_uid));
     }
 
     let revision = tree::str_at(&wanted, "metadata.resourceVersion");
@@ -128,7 +127,7 @@ async fn create_on_update(
     }
 
     tree::remove(&mut wanted, "metadata.resourceVersion");
-    check_may_create(context, kind, "")?;
+    check_may_create(context, kind, Subresource::None.as_str())?;
     create::create_tree(context, kind, wanted, options).await
 }
 
@@ -208,10 +207,9 @@ where
     W: Into<UpdatedObject>,
 {
     let key = context.key(kind);
-    let mut attempts = 0;
     let mut tries = WriteAttempts::default();
 
-    loop {
+    for _ in 0..RETRIES_MAX {
         let (view, entry) = stored(context, kind, &key).await?;
         let old = context.server.codec.tree(kind, &entry, entry.revision)?;
 
@@ -234,34 +232,25 @@ where
             old,
         };
 
-        let changed = match update.run(&key, wanted, view, &mut tries).await? {
+        match update.run(&key, wanted, view, &mut tries).await? {
             UpdateOutcome::Written(written) => return Ok(written),
-            UpdateOutcome::Changed => true,
-            UpdateOutcome::OtherChanged => false,
-        };
-
-        attempts += 1;
-
-        if changed && unconditional {
             // The next attempt starts from the new object.
-        } else if changed {
-            return Err(ApiError::conflict(
-                &kind.group_resource,
-                &context.info.path_name,
-                MODIFIED,
-            ));
-        } else if tries.turn.is_none() {
+            UpdateOutcome::Changed if unconditional => continue,
+            UpdateOutcome::Changed => break,
+            UpdateOutcome::OtherChanged => {}
+        }
+
+        // Writers that depend on the same object, such as a quota, take turns instead of conflicting again.
+        if tries.turn.is_none() {
             tries.turn = Some(Box::pin(context.server.turns.take(&context.info.namespace)).await);
         }
-
-        if attempts == RETRIES_MAX {
-            return Err(ApiError::conflict(
-                &kind.group_resource,
-                &context.info.path_name,
-                MODIFIED,
-            ));
-        }
     }
+
+    Err(ApiError::conflict(
+        &kind.group_resource,
+        &context.info.path_name,
+        MODIFIED,
+    ))
 }
 
 /// A stored object in the version of the request, and a view that contains it. No view is held while a conversion webhook is
@@ -322,10 +311,9 @@ enum UpdateOutcome {
     OtherChanged,
 }
 
-impl From<usize> for UpdateOutcome {
-    /// The first precondition is that for the object itself.
-    fn from(refused: usize) -> Self {
-        if refused == 0 {
+impl UpdateOutcome {
+    fn of_failed_precondition(index: usize) -> Self {
+        if index == OWN_PRECONDITION {
             UpdateOutcome::Changed
         } else {
             UpdateOutcome::OtherChanged
@@ -334,7 +322,7 @@ impl From<usize> for UpdateOutcome {
 }
 
 impl UpdateAttempt<'_> {
-    /// One attempt.
+    /// Takes the object through the phases of [`admission`] and proposes it.
     async fn run(
         &self,
         key: &Key,
@@ -351,20 +339,23 @@ impl UpdateAttempt<'_> {
         let context = self.context;
         self.check_preconditions(&mut wanted, patched)?;
 
-        if !has_managers && self.kind.translation.is_none() {
-            managed::on_update(context, self.kind, self.sub, self.options, &mut wanted, &self.old);
-        } else if !has_managers {
-            wanted = Box::pin(self.managed_by_webhook(wanted)).await;
+        if !has_managers {
+            if self.kind.translation.is_none() {
+                managed::on_update(context, self.kind, self.sub, self.options, &mut wanted, &self.old);
+            } else {
+                wanted = Box::pin(self.managed_by_webhook(wanted)).await;
+            }
         }
 
         let subject = attributes(context, self.kind, self.sub, self.options);
 
-        let view = if !subject.is_mutated() {
-            view
-        } else {
+        // Webhooks can take seconds, so no view is held while they answer.
+        let view = if subject.is_mutated() {
             drop(view);
             wanted = admission::ask_to_mutate(subject, wanted, Some(&self.old), tries).await?;
             linearizable(context).await?
+        } else {
+            view
         };
 
         let mut effects =
@@ -377,8 +368,11 @@ impl UpdateAttempt<'_> {
         } = self.admitted(wanted, &view, &mut effects)?;
 
         drop(view);
+
+        // Upstream's order: webhooks and policies, quotas, and then the checks of the storage.
         admission::ask_to_validate(subject, &wanted, Some(&self.old), tries).await?;
         charged?;
+
         self.store(key, wanted, consequence, effects).await
     }
 
@@ -420,6 +414,7 @@ impl UpdateAttempt<'_> {
         let operation = AdmissionOperation::Update;
         let dry_run = self.options.dry_run;
         let mut review = PluginRequest::new(context, kind, self.sub, operation, view, dry_run, effects);
+
         admission::mutate(&mut review, &mut wanted, Some(&self.old))?;
         owners::deduplicate_admitted(context, &mut wanted);
 
@@ -435,45 +430,64 @@ impl UpdateAttempt<'_> {
         kind.strategy.stamp(self.sub, &mut wanted, Some(&self.old), &now);
         admission::allocate(&mut review, &mut wanted, Some(&self.old))?;
 
-        let (errors, warnings) = context.validating(kind, || {
-            let empties = context.empties.get().lists();
-            write::review_update(&*kind.strategy, self.sub, &empties.put_back(&wanted), &self.old)
-        })?;
-
-        warnings.into_iter().for_each(|text| context.warnings.add(text));
-        let errors = context.catalog.gates.relax(&kind.resource, errors);
-
-        if !errors.is_empty() {
-            let (word, group) = kind.strategy.error_kind();
-            return Err(ApiError::invalid(group, word, &context.info.path_name, &errors));
-        }
-
-        if self.sub != Subresource::Status || kind.strategy.status_warns() {
-            let warnings = kind.strategy.warnings(&wanted, Some(&self.old)).into_iter();
-            warnings.for_each(|text| context.warnings.add(text));
-        }
-
+        self.validate(&wanted)?;
         admission::validate(&mut review, &wanted, Some(&self.old))?;
         let charged = admission::charge(&mut review, &wanted, Some(&self.old));
+
         wanted = empties::settled(&kind.schema, Cow::Owned(wanted)).into_owned();
         let is_unchanged = managed::keep_times(&mut wanted, &self.old);
+        let is_deleted =
+            deletion::finished_by_update(&wanted, &self.old) && namespace_is_finished(kind, &wanted);
 
-        let mut consequence = if is_unchanged {
+        let consequence = if is_deleted {
+            admission::release(&mut review, &self.old);
+            UpdateEffect::Deletion
+        } else if is_unchanged {
             UpdateEffect::Nothing
         } else {
             UpdateEffect::Change
         };
-
-        if deletion::finished_by_update(&wanted, &self.old) && namespace_is_finished(kind, &wanted) {
-            admission::release(&mut review, &self.old);
-            consequence = UpdateEffect::Deletion;
-        }
 
         Ok(AdmittedUpdate {
             wanted,
             charged,
             consequence,
         })
+    }
+
+    /// Applies the validation of the kind, and passes its warnings on to the client.
+    fn validate(&self, wanted: &Tree) -> ApiResult<()> {
+        let context = self.context;
+        let kind = self.kind;
+
+        let (errors, warnings) = context.validating(kind, || {
+            let empties = context.empties.get().lists();
+            write::review_update(&*kind.strategy, self.sub, &empties.put_back(wanted), &self.old)
+        })?;
+
+        for warning in warnings {
+            context.warnings.add(warning);
+        }
+
+        let errors = context.catalog.gates.relax(&kind.resource, errors);
+
+        if !errors.is_empty() {
+            let (kind_name, group) = kind.strategy.error_kind();
+            return Err(ApiError::invalid(
+                group,
+                kind_name,
+                &context.info.path_name,
+                &errors,
+            ));
+        }
+
+        if self.sub != Subresource::Status || kind.strategy.status_warns() {
+            for warning in kind.strategy.warnings(wanted, Some(&self.old)) {
+                context.warnings.add(warning);
+            }
+        }
+
+        Ok(())
     }
 
     fn check_preconditions(&self, wanted: &mut Tree, patched: bool) -> ApiResult<()> {
@@ -531,10 +545,12 @@ impl UpdateAttempt<'_> {
     /// Refuses a result that exceeds the limits. An object that is larger since an earlier release can be changed as long as it does
     /// not grow.
     fn check_size(&self, wanted: &Tree) -> ApiResult<()> {
-        OBJECT
-            .check(wanted)
-            .or_else(|_| OBJECT.max(TreeSize::of(&self.old)).check(wanted))
-            .map_err(ApiError::too_large)
+        if OBJECT.check(wanted).is_ok() {
+            return Ok(());
+        }
+
+        let limits = OBJECT.max(TreeSize::of(&self.old));
+        limits.check(wanted).map_err(ApiError::too_large)
     }
 
     /// Whether a custom resource is stored in another version, or with other defaults and fields, than its definition now
@@ -556,7 +572,8 @@ impl UpdateAttempt<'_> {
             return Ok(false);
         }
 
-        Ok(codec.stored_tree(&codec.object(kind, key.clone(), &self.old)?)? != codec.stored_tree(stored)?)
+        let rewritten = codec.object(kind, key.clone(), &self.old)?;
+        Ok(codec.stored_tree(&rewritten)? != codec.stored_tree(stored)?)
     }
 
     async fn store(
@@ -578,10 +595,7 @@ impl UpdateAttempt<'_> {
                 wanted,
             ));
 
-            return Ok(UpdateOutcome::Written(WriteOutcome::NotStored(
-                read.await?,
-                false,
-            )));
+            return Ok(UpdateOutcome::Written(WriteOutcome::NotStored(read.await?)));
         }
 
         if consequence == UpdateEffect::Deletion {
@@ -593,12 +607,11 @@ impl UpdateAttempt<'_> {
             return Ok(UpdateOutcome::Written(WriteOutcome::Updated(self.entry.clone())));
         }
 
-        let object = create::encode(self.context, self.kind, key.clone(), &wanted, || {
-            self.check_size(&wanted)
-        })
-        .await?;
-
+        // The tree is much larger than its encoding, and is not kept while the write is replicated.
+        let check_size = || self.check_size(&wanted);
+        let object = create::encode(self.context, self.kind, key.clone(), &wanted, check_size).await?;
         drop(wanted);
+
         let (preconditions, operations) = effects.with(mvcc::WriteOperation::Put(object));
 
         match propose(self.context, preconditions, operations).await? {
@@ -607,7 +620,7 @@ impl UpdateAttempt<'_> {
                 let entry = create::in_version(self.context, self.kind, entry).await?;
                 Ok(UpdateOutcome::Written(WriteOutcome::Updated(entry)))
             }
-            ProposalOutcome::Refused(refused) => Ok(refused.into()),
+            ProposalOutcome::Refused(index) => Ok(UpdateOutcome::of_failed_precondition(index)),
         }
     }
 
@@ -616,10 +629,8 @@ impl UpdateAttempt<'_> {
         let (preconditions, operations) = effects.with(mvcc::WriteOperation::Delete(key.clone()));
 
         match propose(self.context, preconditions, operations).await? {
-            ProposalOutcome::Applied(..) => {
-                Ok(UpdateOutcome::Written(WriteOutcome::NotStored(wanted, false)))
-            }
-            ProposalOutcome::Refused(refused) => Ok(refused.into()),
+            ProposalOutcome::Applied(..) => Ok(UpdateOutcome::Written(WriteOutcome::NotStored(wanted))),
+            ProposalOutcome::Refused(index) => Ok(UpdateOutcome::of_failed_precondition(index)),
         }
     }
 }
@@ -631,7 +642,7 @@ pub(super) fn namespace_is_finished(kind: &ServedKind, tree: &Tree) -> bool {
 
 /// The error for a body with the UID of another object; the message is that of upstream's storage.
 fn other_uid(context: &RequestContext, kind: &ServedKind, wanted: &str, have: &str) -> ApiError {
-    failed_precondition(kind, &context.key(kind), "UID", (wanted, have))
+    failed_precondition(kind, &context.key(kind), "UID", wanted, have)
 }
 
 /// The error of upstream's storage for a field of the metadata that does not have the wanted value.
@@ -639,7 +650,8 @@ pub(super) fn failed_precondition(
     kind: &ServedKind,
     key: &Key,
     field: &str,
-    (wanted, have): (&str, &str),
+    wanted: &str,
+    have: &str,
 ) -> ApiError {
     let text = format!(
         "StorageError: invalid object, Code: 4, Key: {}, ResourceVersion: 0, AdditionalErrorMsg: Precondition failed: {field} in precondition: {wanted}, {field} in object meta: {have}",
@@ -651,19 +663,18 @@ pub(super) fn failed_precondition(
 
 /// The path of the object in upstream's storage, for its error messages.
 fn storage_path(kind: &ServedKind, key: &Key) -> String {
-    let namespace = &key.namespace;
+    let mut segments = vec!["/registry"];
 
-    let middle = if namespace.is_empty() {
-        String::new()
-    } else {
-        format!("{namespace}/")
-    };
+    if kind.custom.is_some() {
+        segments.push(&kind.resource.group);
+    }
 
-    let group = if kind.custom.is_some() {
-        format!("{}/", kind.resource.group)
-    } else {
-        String::new()
-    };
+    segments.push(&kind.resource.plural);
 
-    format!("/registry/{group}{}/{middle}{}", kind.resource.plural, key.name)
+    if !key.namespace.is_empty() {
+        segments.push(&key.namespace);
+    }
+
+    segments.push(&key.name);
+    segments.join("/")
 }

@@ -156,9 +156,9 @@ fn timeout(context: &RequestContext, requested: Option<i64>) -> Duration {
         .filter(|seconds| *seconds > 0)
     {
         Some(seconds) => Duration::from_secs(seconds),
-        None => Duration::from_secs(
-            TIMEOUT_SECONDS_MIN + context.server.seams.random.next() % TIMEOUT_SECONDS_MIN,
-        ),
+        None => {
+            Duration::from_secs(TIMEOUT_SECONDS_MIN + context.server.env.random.next() % TIMEOUT_SECONDS_MIN)
+        }
     }
 }
 

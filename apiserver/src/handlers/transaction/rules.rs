@@ -49,7 +49,7 @@ impl RestorationScope<'_> {
             is_last_state: self.is_last_state,
             time: context.now,
             node_ports: context.server.settings.load().node_ports,
-            new_uid: &|| clock::uid(&context.server.seams),
+            new_uid: &|| clock::uid(&context.server.env),
             may_list: &|resource, namespace| may_list(context, resource, namespace).is_some(),
         });
 

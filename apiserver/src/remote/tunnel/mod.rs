@@ -57,7 +57,9 @@ pub(crate) struct AgentTunnels(Mutex<HashMap<String, AgentTunnel>>);
 #[derive(Clone)]
 struct AgentTunnel {
     sender: SendRequest<Empty<Bytes>>,
+    /// One permit for each open stream. Its address also identifies the tunnel.
     streams: Arc<Semaphore>,
+    /// Cancelled when the node opens another tunnel.
     replaced: CancellationToken,
 }
 
@@ -98,14 +100,15 @@ pub fn serve(
 
     let service = hyper::service::service_fn(move |request| async move {
         let mut response = Response::new(Empty::<Bytes>::new());
-        *response.status_mut() = pass_on(request, agent).await;
+        *response.status_mut() = connect_stream(request, agent).await;
         Ok::<_, Infallible>(response)
     });
 
     Box::pin(builder.serve_connection(tunnel, service))
 }
 
-async fn pass_on(request: Request<Incoming>, agent: SocketAddr) -> StatusCode {
+/// Connects one stream to the agent, and returns the status for the server.
+async fn connect_stream(request: Request<Incoming>, agent: SocketAddr) -> StatusCode {
     if request.method() != Method::CONNECT {
         return StatusCode::METHOD_NOT_ALLOWED;
     }
@@ -157,14 +160,14 @@ impl AgentTunnels {
             streams: streams.clone(),
         };
 
-        let earlier = self.all().insert(
-            node.to_owned(),
-            AgentTunnel {
-                sender,
-                streams,
-                replaced: replaced.clone(),
-            },
-        );
+        let tunnel = AgentTunnel {
+            sender,
+            streams,
+            replaced: replaced.clone(),
+        };
+
+        // A node that connects again has given up its earlier tunnel, even if this server has not noticed that yet.
+        let earlier = self.by_node().insert(node.to_owned(), tunnel);
 
         if let Some(earlier) = earlier {
             earlier.replaced.cancel();
@@ -177,57 +180,60 @@ impl AgentTunnels {
 
     /// Whether the tunnel of a node ends at this server.
     pub(crate) fn has(&self, node: &str) -> bool {
-        self.all().contains_key(node)
+        self.by_node().contains_key(node)
     }
 
     /// Opens a stream to the agent of a node.
     pub(crate) async fn open(&self, node: &str) -> Result<Box<dyn AgentConnection>, TunnelStreamError> {
         let AgentTunnel {
             mut sender, streams, ..
-        } = self.all().get(node).cloned().ok_or(TunnelStreamError::Absent)?;
+        } = self
+            .by_node()
+            .get(node)
+            .cloned()
+            .ok_or(TunnelStreamError::Absent)?;
 
         let permit = streams.try_acquire_owned().map_err(|_| TunnelStreamError::Full)?;
 
+        // The node ignores the destination.
         let request = Request::connect("agent:0")
             .body(Empty::new())
             .expect("a constant is valid");
 
-        let answer = sender
+        let response = sender
             .send_request(request)
             .await
             .map_err(|_| TunnelStreamError::Absent)?;
 
-        if answer.status() != StatusCode::OK {
+        if response.status() != StatusCode::OK {
             return Err(TunnelStreamError::Refused);
         }
 
-        let stream = hyper::upgrade::on(answer)
+        let stream = hyper::upgrade::on(response)
             .await
             .map_err(|_| TunnelStreamError::Absent)?;
 
         // The closure only keeps the permit until the stream is dropped.
-        Ok(Box::new(InspectReader::new(
-            TokioIo::new(stream),
-            move |_: &[u8]| {
-                let _kept = &permit;
-            },
-        )))
+        let keep_permit = move |_: &[u8]| {
+            let _kept = &permit;
+        };
+
+        Ok(Box::new(InspectReader::new(TokioIo::new(stream), keep_permit)))
     }
 
-    fn all(&self) -> MutexGuard<'_, HashMap<String, AgentTunnel>> {
+    fn by_node(&self) -> MutexGuard<'_, HashMap<String, AgentTunnel>> {
         self.0.lock().expect("no panic while the lock is held")
     }
 }
 
 impl Drop for TunnelGuard<'_> {
     fn drop(&mut self) {
-        let mut all = self.tunnels.all();
+        let mut tunnels = self.tunnels.by_node();
 
-        if all
-            .get(self.node)
-            .is_some_and(|tunnel| Arc::ptr_eq(&tunnel.streams, &self.streams))
+        if let Some(tunnel) = tunnels.get(self.node)
+            && Arc::ptr_eq(&tunnel.streams, &self.streams)
         {
-            all.remove(self.node);
+            tunnels.remove(self.node);
         }
     }
 }

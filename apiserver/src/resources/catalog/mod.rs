@@ -35,6 +35,12 @@ const SHARED: &[(&str, &str)] = &[
 /// Name of CustomResourceDefinitions in the store.
 pub const DEFINITIONS: &str = "customresourcedefinitions.apiextensions.k8s.io";
 
+/// The namespace in the key of a cluster-scoped object.
+pub const NO_NAMESPACE: &str = "";
+
+/// The name of the group whose resources are below `/api`.
+pub const CORE_GROUP: &str = "";
+
 /// The storage format of a kind.
 pub struct StorageFormat {
     pub api_version: Arc<str>,
@@ -140,41 +146,35 @@ impl ServedKind {
     }
 
     /// A version of a custom resource.
-    pub fn custom(objects: Arc<CustomStrategy>) -> Self {
-        let definition = &objects.definition;
-        let version = objects.version();
+    pub fn custom(strategy: Arc<CustomStrategy>) -> Self {
+        let definition = &strategy.definition;
+        let version = strategy.version();
         let group = &definition.group;
         let storage = &definition.versions[definition.storage];
         let stored_version = format!("{group}/{}", storage.name);
         let mut subresources = Vec::new();
 
         if version.scale.is_some() {
-            let kind_group = "autoscaling";
-            let kind_version = "v1";
-            let kind = Cow::Borrowed("Scale");
-
             subresources.push(SubresourceInfo {
                 name: "scale",
-                kind_group,
-                kind_version,
-                kind,
+                kind_group: "autoscaling",
+                kind_version: "v1",
+                kind: Cow::Borrowed("Scale"),
                 verbs: READ_WRITE,
             });
         }
 
         if version.status {
-            let kind = Cow::Owned(definition.kind.clone());
-
             subresources.push(SubresourceInfo {
                 name: "status",
                 kind_group: "",
                 kind_version: "",
-                kind,
+                kind: Cow::Owned(definition.kind.clone()),
                 verbs: READ_WRITE,
             });
         }
 
-        let resource = Arc::new(objects.resource().clone());
+        let resource = Arc::new(strategy.resource().clone());
 
         Self {
             id: next_id(),
@@ -188,17 +188,16 @@ impl ServedKind {
             },
             api_version: resource.api_version(),
             subresources,
-            strategy: MaybeStatic::Shared(objects.clone()),
+            strategy: MaybeStatic::Shared(strategy.clone()),
             resource: MaybeStatic::Shared(resource),
-            schema: MaybeStatic::Deferred(Arc::new(CustomSchema(objects.clone()))),
-            custom: Some(objects),
+            schema: MaybeStatic::Deferred(Arc::new(CustomSchema(strategy.clone()))),
+            custom: Some(strategy),
             translation: None,
             unserved: Vec::new(),
             defined_at: Revision::ZERO,
         }
     }
 
-    /// A built-in kind of these parts.
     fn new(
         strategy: MaybeStatic<dyn Strategy>,
         resource: MaybeStatic<ResourceDescriptor>,
@@ -206,7 +205,10 @@ impl ServedKind {
         subresources: Vec<SubresourceInfo>,
     ) -> Self {
         let api_version = resource.api_version();
-        let stored_version = shared_version(&resource).map_or_else(|| api_version.clone(), Cow::into_owned);
+        let stored_version = match shared_version(&resource) {
+            Some(shared) => shared.into_owned(),
+            None => api_version.clone(),
+        };
 
         Self {
             id: next_id(),
@@ -287,13 +289,12 @@ impl ServedKind {
     }
 }
 
-/// A new ID of a kind.
 fn next_id() -> u32 {
     static NEXT: AtomicU32 = AtomicU32::new(0);
     NEXT.fetch_add(1, Ordering::Relaxed)
 }
 
-/// The version in which a shared resource is stored.
+/// Returns the version in which a resource is stored, or `None` if it is served in only one version.
 fn shared_version(resource: &ResourceDescriptor) -> Option<Cow<'static, str>> {
     let ResourceDescriptor {
         group,
@@ -302,14 +303,14 @@ fn shared_version(resource: &ResourceDescriptor) -> Option<Cow<'static, str>> {
         ..
     } = resource;
 
-    let gated =
-        || kinds::gates::gate_of(group, plural).map(|(_, version)| format!("{group}/{version}").into());
+    for (name, version) in SHARED {
+        if name == stored_as {
+            return Some(Cow::Borrowed(*version));
+        }
+    }
 
-    SHARED
-        .iter()
-        .find(|(name, _)| name == stored_as)
-        .map(|(_, version)| Cow::Borrowed(*version))
-        .or_else(gated)
+    let (_, version) = kinds::gates::gate_of(group, plural)?;
+    Some(Cow::Owned(format!("{group}/{version}")))
 }
 
 /// The start of the JSON of an object, up to the metadata object.
@@ -322,7 +323,7 @@ struct BindingsStrategy;
 
 impl Strategy for BindingsStrategy {
     fn resource(&self) -> &'static ResourceDescriptor {
-        ResourceDescriptor::known("", "v1", "bindings")
+        ResourceDescriptor::known(CORE_GROUP, "v1", "bindings")
     }
 
     fn validate(&self, binding: &schema::Tree) -> kinds::field::FieldErrors {
@@ -365,37 +366,48 @@ impl Catalog {
             .copied()
             .chain([&BindingsStrategy as &dyn Strategy]);
 
-        let served = |strategy: &'static dyn Strategy| {
-            let ResourceDescriptor {
-                group,
-                version,
-                plural,
-                ..
-            } = strategy.resource();
+        let mut kinds: Vec<Arc<ServedKind>> = Vec::new();
 
-            let known = self
-                .find(group, version, plural)
-                .filter(|known| known.custom.is_none())
-                .cloned();
+        for strategy in strategies {
+            let resource = strategy.resource();
 
-            gates
-                .serves(strategy.resource())
-                .then(|| known.or_else(|| ServedKind::built_in(strategy).map(Arc::new)))?
-        };
+            if !gates.serves(resource) {
+                continue;
+            }
 
-        let mut kinds: Vec<Arc<ServedKind>> = strategies.filter_map(served).collect();
-        let built_in = kinds.len();
+            // A kind that is already served is reused, so that it keeps its ID.
+            if let Some(known) = self.find_built_in(resource) {
+                kinds.push(known.clone());
+            } else if let Some(kind) = ServedKind::built_in(strategy) {
+                kinds.push(Arc::new(kind));
+            }
+        }
+
+        // A custom resource gives way to a built-in one with the same path.
+        let built_in_count = kinds.len();
 
         for kind in self.kinds.iter().filter(|kind| kind.custom.is_some()) {
-            if kinds[..built_in]
+            let is_replaced = kinds[..built_in_count]
                 .iter()
-                .all(|other| path(&other.resource) != path(&kind.resource))
-            {
+                .any(|other| path(&other.resource) == path(&kind.resource));
+
+            if !is_replaced {
                 kinds.push(kind.clone());
             }
         }
 
         Self::new(kinds, gates)
+    }
+
+    /// Returns the built-in kind that is served at the path of `resource`.
+    fn find_built_in(&self, resource: &ResourceDescriptor) -> Option<&Arc<ServedKind>> {
+        let kind = self.find(&resource.group, &resource.version, &resource.plural)?;
+
+        if kind.custom.is_some() {
+            return None;
+        }
+
+        Some(kind)
     }
 
     fn new(kinds: Vec<Arc<ServedKind>>, gates: FeatureGates) -> Self {
@@ -420,8 +432,10 @@ impl Catalog {
             .collect();
 
         groups.sort_by_key(|(group, version)| {
+            let (group_priority, _) = priorities(group, version).unwrap_or(CUSTOM);
+
             (
-                Reverse(priorities(group, version).unwrap_or(CUSTOM).0),
+                Reverse(group_priority),
                 group.clone(),
                 Reverse(version_rank(version)),
                 version.clone(),
@@ -444,7 +458,7 @@ impl Catalog {
         let is_changed =
             |kind: &&Arc<ServedKind>| kind.custom.is_some() && changes.contains_key(&kind.stored_as);
 
-        let groups: HashSet<String> = self
+        let changed_groups: HashSet<String> = self
             .kinds
             .iter()
             .filter(is_changed)
@@ -454,13 +468,17 @@ impl Catalog {
 
         let is_kept = |name: &str| {
             let path = name.split(' ').nth(2);
-            path.is_some_and(|path| !groups.iter().any(|group| path.starts_with(group.as_str())))
+            path.is_some_and(|path| {
+                !changed_groups
+                    .iter()
+                    .any(|group| path.starts_with(group.as_str()))
+            })
         };
 
         let documents = self.documents.lock().expect("no panic while the lock is held");
-        let documents = documents.iter().filter(|(name, _)| is_kept(name));
-
-        let documents = documents
+        let kept_documents = documents
+            .iter()
+            .filter(|(name, _)| is_kept(name))
             .map(|(name, document)| (name.clone(), document.clone()))
             .collect();
 
@@ -471,23 +489,15 @@ impl Catalog {
             .cloned()
             .collect();
 
-        // A definition cannot replace a built-in resource.
-        let is_free = |kind: &Arc<ServedKind>| {
-            let ResourceDescriptor {
-                group,
-                version,
-                plural,
-                ..
-            } = &*kind.resource;
-
-            self.find(group, version, plural)
-                .is_none_or(|known| known.custom.is_some())
-        };
-
-        kinds.extend(changes.into_values().flatten().filter(is_free));
+        for kind in changes.into_values().flatten() {
+            // A definition cannot replace a built-in resource.
+            if self.find_built_in(&kind.resource).is_none() {
+                kinds.push(kind);
+            }
+        }
 
         Self {
-            documents: Mutex::new(documents),
+            documents: Mutex::new(kept_documents),
             ..Self::new(kinds, self.gates)
         }
     }
@@ -495,14 +505,23 @@ impl Catalog {
     /// The served resource at a path.
     pub fn find(&self, group: &str, version: &str, plural: &str) -> Option<&Arc<ServedKind>> {
         let hash = self.hasher.hash_one((plural, group, version));
-        let from = &self.index[self.index.partition_point(|(own, _)| *own < hash)..];
+        let first = self.index.partition_point(|(other, _)| *other < hash);
 
-        let mut same = from
-            .iter()
-            .take_while(|(own, _)| *own == hash)
-            .map(|(_, at)| &self.kinds[*at]);
+        // Several paths can have the same hash.
+        for &(other, position) in &self.index[first..] {
+            if other != hash {
+                break;
+            }
 
-        same.find(|kind| path(&kind.resource) == (plural, group, version))
+            let kind = &self.kinds[position];
+            let resource = &*kind.resource;
+
+            if resource.plural == plural && resource.group == group && resource.version == version {
+                return Some(kind);
+            }
+        }
+
+        None
     }
 
     /// The kind of an object, given its `apiVersion` and `kind`.
@@ -598,7 +617,7 @@ pub const REGISTRATION: &str = "apiregistration.k8s.io";
 pub fn priorities(group: &str, version: &str) -> Option<(i64, i64)> {
     let of_group = match group {
         REGISTRATION => 20000,
-        "" => 18000,
+        CORE_GROUP => 18000,
         "apps" => 17800,
         "events.k8s.io" => 17750,
         "authentication.k8s.io" => 17700,
@@ -621,7 +640,7 @@ pub fn priorities(group: &str, version: &str) -> Option<(i64, i64)> {
     };
 
     let of_version = match (group, version) {
-        ("", _) => 1,
+        (CORE_GROUP, _) => 1,
         ("autoscaling", "v2") => 30,
         ("scheduling.k8s.io", "v1alpha2") => 2,
         ("certificates.k8s.io" | "storagemigration.k8s.io", "v1beta1") => 9,
@@ -636,7 +655,7 @@ pub fn priorities(group: &str, version: &str) -> Option<(i64, i64)> {
 /// The Go package of a group's internal types, as some errors name it.
 pub fn go_package(group: &str) -> &str {
     match group {
-        "" | "events.k8s.io" => "core",
+        CORE_GROUP | "events.k8s.io" => "core",
         group => group.split('.').next().unwrap_or(group),
     }
 }

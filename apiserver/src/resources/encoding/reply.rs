@@ -114,6 +114,9 @@ pub(crate) fn too_many(retry_after: u64) -> ApiResponse {
     reply
 }
 
+/// For [`failure`] where the header `Accept` of the request is not considered. The Status is then JSON.
+pub(crate) const NO_ACCEPT_HEADER: &str = "";
+
 /// A failure as a Status, in the format that the client asked for.
 pub(crate) fn failure(error: &ApiError, accept: &str) -> ApiResponse {
     if matches!(error, ApiError::NoSuchPage) {

@@ -65,16 +65,22 @@ pub fn parse(method: &str, path: &str, query: &QueryParams) -> RequestInfo {
 
     info.is_resource = true;
     info.verb = verb_of(method).to_owned();
+
     let rest = strip_watch(rest, &mut info);
     read_target(rest, &mut info);
-    adjust_verb(method, query, &mut info);
+
+    if info.name.is_empty() {
+        read_collection_verb(method, query, &mut info);
+    }
+
     info
 }
 
 /// The parts between the slashes of a path, without the slashes at its ends.
 fn segments(path: &str) -> Vec<&str> {
-    // The longest path of a resource has nine.
     let path = path.trim_matches('/');
+
+    // The longest path of a resource has nine segments.
     let mut parts = Vec::with_capacity(9);
     let mut start = 0;
 
@@ -114,6 +120,7 @@ fn read_target(rest: &[&str], info: &mut RequestInfo) {
             info.namespace = (*namespace).to_owned();
 
             match tail {
+                // The target is the Namespace itself, or one of its subresources.
                 [] => rest,
                 [word, ..] if NAMESPACE_SUBRESOURCES.contains(word) => rest,
                 _ => {
@@ -132,20 +139,20 @@ fn read_target(rest: &[&str], info: &mut RequestInfo) {
     info.rest = target.iter().skip(3).map(|part| (*part).to_owned()).collect();
 }
 
-fn adjust_verb(method: &str, query: &QueryParams, info: &mut RequestInfo) {
-    let collection = info.name.is_empty();
-
-    if collection && matches!(info.verb.as_str(), "get") {
-        info.verb = if query.flag("watch") { "watch" } else { "list" }.to_owned();
+/// A request without a name is for a collection, and such requests have verbs of their own.
+fn read_collection_verb(method: &str, query: &QueryParams, info: &mut RequestInfo) {
+    if info.verb == "get" {
+        let verb = if query.flag("watch") { "watch" } else { "list" };
+        info.verb = verb.to_owned();
     }
 
-    if collection && method == "DELETE" {
+    if method == "DELETE" {
         info.verb = "deletecollection".to_owned();
     }
 
-    if collection
-        && matches!(info.verb.as_str(), "list" | "watch" | "deletecollection")
-        && let Some(name) = name_in_selector(query.first("fieldSelector").unwrap_or_default())
+    // With the name from the selector, a rule that has `resourceNames` can permit the request.
+    if matches!(info.verb.as_str(), "list" | "watch" | "deletecollection")
+        && let Some(name) = name_in_selector(query.text("fieldSelector"))
     {
         info.name = name;
     }
@@ -154,11 +161,13 @@ fn adjust_verb(method: &str, query: &QueryParams, info: &mut RequestInfo) {
 /// The name in a field selector for exactly one `metadata.name`.
 fn name_in_selector(selector: &str) -> Option<String> {
     let fields = schema::selectors::fields::FieldSelector::parse(selector).ok()?;
+    let name = fields.required("metadata.name")?;
 
-    fields
-        .required("metadata.name")
-        .filter(|name| !name.is_empty())
-        .map(str::to_owned)
+    if name.is_empty() {
+        return None;
+    }
+
+    Some(name.to_owned())
 }
 
 impl From<RequestAttributes> for RequestInfo {

@@ -12,34 +12,42 @@ use values::percent;
 pub struct QueryParams(Vec<(String, String)>);
 
 impl QueryParams {
-    /// Whether the selectors are so long that comparing them with all objects is costly.
-    pub(crate) fn has_long_selectors(&self) -> bool {
-        const BYTES_MAX: usize = 2048;
-        self.text("labelSelector").len() + self.text("fieldSelector").len() > BYTES_MAX
-    }
-
     /// Parses the text after `?`.
     pub fn parse(raw: &str) -> Self {
         if raw.is_empty() {
             return Self::default();
         }
 
-        let pairs = raw
-            .split('&')
-            .filter(|pair| !pair.is_empty() && !pair.contains(';'))
-            .filter_map(|pair| {
-                let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
-                Some((decode(key, true)?.into_owned(), decode(value, true)?.into_owned()))
-            });
+        let mut pairs = Vec::new();
 
-        Self(pairs.collect())
+        for pair in raw.split('&') {
+            if pair.is_empty() || pair.contains(';') {
+                continue;
+            }
+
+            let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
+
+            if let Some(key) = decode_parameter(key)
+                && let Some(value) = decode_parameter(value)
+            {
+                pairs.push((key.into_owned(), value.into_owned()));
+            }
+        }
+
+        Self(pairs)
+    }
+
+    /// Whether the selectors are so long that comparing them with all objects is costly.
+    pub(crate) fn has_long_selectors(&self) -> bool {
+        const BYTES_MAX: usize = 2048;
+        self.text("labelSelector").len() + self.text("fieldSelector").len() > BYTES_MAX
     }
 
     /// The first value of a parameter.
     pub fn first(&self, key: &str) -> Option<&str> {
         self.0
             .iter()
-            .find(|(k, _)| k == key)
+            .find(|(name, _)| name == key)
             .map(|(_, value)| value.as_str())
     }
 
@@ -52,7 +60,7 @@ impl QueryParams {
     pub fn all<'a>(&'a self, key: &'a str) -> impl Iterator<Item = &'a str> {
         self.0
             .iter()
-            .filter(move |(k, _)| k == key)
+            .filter(move |(name, _)| name == key)
             .map(|(_, value)| value.as_str())
     }
 
@@ -112,20 +120,31 @@ fn number_error(function: &str, text: &str, kind: &std::num::IntErrorKind) -> St
     format!("strconv.{function}: parsing {}: {why}", quote(text))
 }
 
-/// Decodes percent-encoding; `None` if an escape sequence is invalid.
-pub fn decode(text: &str, plus_is_space: bool) -> Option<Cow<'_, str>> {
-    if memchr::memchr2(b'%', b'+', text.as_bytes()).is_none() {
-        return Some(text.into());
+/// Decodes the percent-encoding of a path, in which `+` stands for itself. Returns `None` if an escape sequence is invalid.
+pub fn decode_path(text: &str) -> Option<Cow<'_, str>> {
+    if is_plain(text) {
+        return Some(Cow::Borrowed(text));
     }
 
-    let text = if plus_is_space {
-        text.replace('+', " ")
-    } else {
-        text.to_owned()
-    };
+    decode_escapes(text).map(Cow::Owned)
+}
 
-    let bytes = percent::decode_strict(&text, |_| true).ok()?;
-    Some(String::from_utf8_lossy(&bytes).into_owned().into())
+/// As [`decode_path`], for the name or the value of a parameter, in which `+` stands for a space.
+fn decode_parameter(text: &str) -> Option<Cow<'_, str>> {
+    if is_plain(text) {
+        return Some(Cow::Borrowed(text));
+    }
+
+    decode_escapes(&text.replace('+', " ")).map(Cow::Owned)
+}
+
+fn is_plain(text: &str) -> bool {
+    memchr::memchr2(b'%', b'+', text.as_bytes()).is_none()
+}
+
+fn decode_escapes(text: &str) -> Option<String> {
+    let bytes = percent::decode_strict(text, |_| true).ok()?;
+    Some(String::from_utf8_lossy(&bytes).into_owned())
 }
 
 #[cfg(test)]

@@ -16,7 +16,7 @@ pub(crate) async fn run(server: Arc<ApiServerState>) {
     loop {
         tokio::select! {
             () = server.stopping.cancelled() => return,
-            _ = ticks.tick() => server.ages.mark(server.seams.clock.now(), server.store.view().revision().0),
+            _ = ticks.tick() => server.ages.mark(server.env.clock.now(), server.store.view().revision().0),
         }
     }
 }

@@ -169,7 +169,7 @@ fn token_tracking(server: &ApiServerState) -> Tree {
     json!({
         "apiVersion": "v1", "kind": "ConfigMap",
         "metadata": {"name": TOKEN_TRACKING, "namespace": "kube-system"},
-        "data": {"since": clock::now(&server.seams).strftime("%Y-%m-%d").to_string()},
+        "data": {"since": clock::now(&server.env).strftime("%Y-%m-%d").to_string()},
     })
 }
 

@@ -153,7 +153,7 @@ fn last_write(event: &Tree) -> Option<i64> {
 }
 
 fn now(server: &ApiServerState) -> i64 {
-    clock::now(&server.seams).as_second()
+    clock::now(&server.env).as_second()
 }
 
 /// The server is stopping.

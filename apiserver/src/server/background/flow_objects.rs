@@ -109,7 +109,7 @@ async fn update_conditions(server: &ApiServerState) {
     };
 
     let view = server.store.view();
-    let now = clock::seconds(clock::now(&server.seams));
+    let now = clock::seconds(clock::now(&server.env));
 
     for entry in view.list(&schemas.stored_as, None, None) {
         let Ok(old) = server.codec.tree(schemas, entry, entry.revision) else {

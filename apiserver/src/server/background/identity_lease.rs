@@ -47,14 +47,14 @@ pub(crate) async fn run(server: Arc<ApiServerState>) {
     let user = UserInfo::authenticated(users::APISERVER, &[groups::MASTERS]);
     let client = server.client(user, COMPONENT);
     let name = name(&server.config.identity);
-    let holder = format!("{name}_{}", clock::uid(&server.seams));
+    let holder = format!("{name}_{}", clock::uid(&server.env));
     let mut held = None;
     let mut checked = None;
 
     loop {
         held = renew(&server, &client, &name, &holder, held).await;
         compare_webhooks(&server, &client).await;
-        let now = server.seams.clock.now();
+        let now = server.env.clock.now();
         let is_due = checked.is_none_or(|at| now.saturating_sub(at) >= LOOK);
 
         if held.is_some() && is_due && server.store.term().is_some() {
@@ -62,7 +62,7 @@ pub(crate) async fn run(server: Arc<ApiServerState>) {
             checked = Some(now);
         }
 
-        let now = clock::now(&server.seams);
+        let now = clock::now(&server.env);
 
         let pause = if held.is_some() {
             until_renewal(now, RENEW)
@@ -111,7 +111,7 @@ async fn renew(
     lease["spec"]["holderIdentity"] = json!(holder);
     lease["spec"]["leaseDurationSeconds"] = json!(LEASE_SECONDS);
 
-    let now = clock::now(&server.seams)
+    let now = clock::now(&server.env)
         .strftime("%Y-%m-%dT%H:%M:%S.%6fZ")
         .to_string();
 
@@ -159,7 +159,7 @@ async fn compare_webhooks(server: &ApiServerState, client: &LoopbackClient) {
         return;
     };
 
-    let now = clock::now(&server.seams);
+    let now = clock::now(&server.env);
 
     for lease in list_at(&list, "items") {
         for webhook in own.iter().filter(|webhook| lacks(lease, webhook, now)) {
@@ -197,7 +197,7 @@ async fn remove_old(server: &ApiServerState, client: &LoopbackClient) {
         return;
     };
 
-    let now = clock::now(&server.seams);
+    let now = clock::now(&server.env);
 
     for lease in list_at(&list, "items").iter().filter(|lease| is_old(lease, now)) {
         let path = format!("{LEASES}/{}", str_at(lease, "metadata.name"));

@@ -59,7 +59,7 @@ async fn mark_range_ready(server: &ApiServerState) -> ApiResult<()> {
     }
 
     let mut range = old.clone();
-    let now = clock::now(&server.seams);
+    let now = clock::now(&server.env);
 
     let ready = json!({
         "type": "Ready", "status": "True", "lastTransitionTime": clock::seconds(now),

@@ -36,7 +36,7 @@ async fn sample_server(server: &ApiServerState) {
         let elapsed = *now - began;
 
         server.metrics.trends.add_server(ServerSample {
-            time: clock::now(&server.seams).as_second(),
+            time: clock::now(&server.env).as_second(),
             writes: revision.0.saturating_sub(first.0) as f64 / elapsed.as_secs_f64(),
             store_bytes: view.bytes(),
             objects: view.len(),

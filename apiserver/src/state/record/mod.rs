@@ -89,7 +89,7 @@ pub(crate) struct RequestRecord {
 impl RequestRecord {
     /// The record is boxed, because it is large and passes through several futures.
     pub(crate) fn new(server: Arc<ApiServerState>, audit_id: HeaderValue) -> Box<Self> {
-        let began = server.seams.clock.now();
+        let began = server.env.clock.now();
 
         Box::new(Self {
             server,
@@ -293,7 +293,7 @@ impl RequestRecord {
         panicked: bool,
     ) -> ApiResponse {
         let code = reply.status().as_u16();
-        let ended = self.server.seams.clock.now();
+        let ended = self.server.env.clock.now();
         let granted = self.granted.take();
         let share = std::mem::take(&mut self.share);
         self.is_answered = true;
@@ -410,7 +410,7 @@ impl RequestRecord {
             parts.status.as_u16(),
             failure,
             tree.as_ref(),
-            self.server.seams.clock.now(),
+            self.server.env.clock.now(),
         );
 
         ApiResponse::from_parts(parts, body)
@@ -529,7 +529,7 @@ struct StreamRecord {
 
 impl Drop for StreamRecord {
     fn drop(&mut self) {
-        let now = self.record.server.seams.clock.now();
+        let now = self.record.server.env.clock.now();
 
         self.record
             .write_event(AuditStage::ResponseComplete, self.code, None, None, now);

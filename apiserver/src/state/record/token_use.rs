@@ -33,7 +33,7 @@ pub(crate) async fn note(
 
 /// Records the day on which a token was used, valid or not. This writes once a day at most.
 pub(crate) async fn note_day(server: &Arc<ApiServerState>, used: &LegacyTokenSecret) {
-    let Some(day) = used.day_to_note(clock::now(&server.seams)) else {
+    let Some(day) = used.day_to_note(clock::now(&server.env)) else {
         return;
     };
 

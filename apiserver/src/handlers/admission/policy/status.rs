@@ -106,7 +106,7 @@ async fn check(server: &ApiServerState, entry: &Entry) -> bool {
     let mut new = old.clone();
     tree::set(&mut new, "status.observedGeneration", json!(generation));
     tree::set(&mut new, "status.typeChecking", types::check(&catalog, &old));
-    record_status(kind, MANAGER, clock::now(&server.seams), &mut new, &old);
+    record_status(kind, MANAGER, clock::now(&server.env), &mut new, &old);
     let key = entry.object.key.clone();
 
     let object = match server.codec.object(kind, key.clone(), &new) {

@@ -215,7 +215,7 @@ fn cluster<'a>(state: &'a ApiServerState, catalog: &'a Catalog) -> AdmissionCont
         store: &state.store,
         codec: &state.codec,
         catalog,
-        seams: &state.seams,
+        env: &state.env,
         slices: &state.slices,
         reach: state.reach(),
         permissions: &state.permissions,

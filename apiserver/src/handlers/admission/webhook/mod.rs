@@ -266,7 +266,7 @@ impl WebhookInvocation<'_> {
         }
 
         let began = Instant::now();
-        let uid = clock::uid(write.target.cluster.seams);
+        let uid = clock::uid(write.target.cluster.env);
         let request = || Ok(review::request(write, form, &uid, object, old));
         let request = translated.complete(write.target.kind, request).await?;
 

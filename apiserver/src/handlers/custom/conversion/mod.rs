@@ -81,7 +81,7 @@ impl WebhookConverter {
             return Err(ApiError::Unavailable("the server is stopping".into()));
         };
 
-        let uid = clock::uid(&server.seams);
+        let uid = clock::uid(&server.env);
         let body = Bytes::from(review::request(self.version, &uid, api_version, &objects));
         let catalog = server.catalog();
 
@@ -89,7 +89,7 @@ impl WebhookConverter {
             store: &server.store,
             codec: &server.codec,
             catalog: &catalog,
-            seams: &server.seams,
+            env: &server.env,
             slices: &server.slices,
             reach: server.reach(),
         };

@@ -71,7 +71,7 @@ impl WatchServer {
 
         if is_table {
             // A watch lasts long: ages in tables refer to the time of the event.
-            renderer.now = clock::now(&self.context.server.seams);
+            renderer.now = clock::now(&self.context.server.env);
         }
 
         let is_reduced = self.node.as_ref().is_some_and(|node| node.hides(entry));
@@ -181,7 +181,7 @@ impl WatchServer {
     /// Waits for the client until the watch is over, and reports it as blocked until its next event.
     pub(super) async fn wait_for<T>(&self, room: impl Future<Output = T>) -> Result<T, WatchStop> {
         let blocked = async {
-            let now_ms = clock::now(&self.context.server.seams).as_millisecond();
+            let now_ms = clock::now(&self.context.server.env).as_millisecond();
 
             let _ = self
                 .reported

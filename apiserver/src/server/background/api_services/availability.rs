@@ -103,7 +103,7 @@ async fn note(server: &ApiServerState, service: &ApiService, condition: &Availab
         return true;
     };
 
-    let new = with_condition(&old, condition, &clock::seconds(clock::now(&server.seams)));
+    let new = with_condition(&old, condition, &clock::seconds(clock::now(&server.env)));
     let is_outage = is_available(&old) && !is_available(&new);
     let is_stored = new == old || write_status(server, kind, &entry, &old, new).await;
 
@@ -133,7 +133,7 @@ async fn condition(
         store: &server.store,
         codec: &server.codec,
         catalog: &catalog,
-        seams: &server.seams,
+        env: &server.env,
         slices: &server.slices,
         reach: server.reach(),
     };

@@ -102,7 +102,7 @@ fn place<'r>(
         store: &server.store,
         codec: &server.codec,
         catalog: &catalog,
-        seams: &server.seams,
+        env: &server.env,
         slices: &server.slices,
         reach: server.reach(),
     };

@@ -23,7 +23,7 @@ pub(in crate::server::background) async fn prepare(server: &Arc<ApiServerState>)
         return;
     }
 
-    let now = clock::now(&server.seams);
+    let now = clock::now(&server.env);
 
     if stored(server).is_none() {
         match CertificateAuthority::create(NAME, now) {

@@ -52,7 +52,7 @@ const SERVICES_INLINE_MAX: usize = 16;
 
 /// Checks all addresses once.
 async fn once(server: &Arc<ApiServerState>, client: &LoopbackClient) {
-    let now = clock::now(&server.seams);
+    let now = clock::now(&server.env);
     let looking = server.clone();
 
     let plan = move || {
