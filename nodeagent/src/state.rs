@@ -168,9 +168,7 @@ impl StateDb {
                 state.write(FORMAT_KEY, Some(&FORMAT))?;
 
                 // The names of the new files have to survive a power cut, too.
-                File::open(dir)
-                    .and_then(|dir| dir.sync_all())
-                    .map_err(failed("sync"))?;
+                durable::sync_directory(dir).map_err(failed("sync"))?;
 
                 Ok(state)
             }

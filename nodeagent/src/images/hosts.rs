@@ -48,8 +48,10 @@ pub fn write(folder: &Path, hosts: &BTreeMap<String, RegistryHost>) -> io::Resul
 
     for (host, text) in &files {
         let own = folder.join(host);
-        let next = folder.join(host).join(".hosts.toml.next");
         std::fs::create_dir_all(&own)?;
+
+        // The rename keeps containerd from reading half a file. No sync is needed, because each start writes the file again.
+        let next = own.join(".hosts.toml.next");
         std::fs::write(&next, text)?;
         std::fs::rename(next, own.join(FILE))?;
     }

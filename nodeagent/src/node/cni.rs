@@ -120,6 +120,9 @@ impl CniConflist {
 
         if present.as_ref() != Some(&wanted) {
             std::fs::create_dir_all(dir)?;
+
+            // Not `durable::write`: the file is compared between the slow sync and the rename, so that another program has the least
+            // time for a write that would be lost.
             let next = dir.join(format!(".{FILE}.next"));
 
             write(
@@ -134,11 +137,11 @@ impl CniConflist {
 
             if let Some(damaged) = seen.filter(|_| present.is_none()) {
                 let copy = dir.join(format!("{FILE}.damaged"));
-                write(&copy, &damaged)?;
+                durable::write(&copy, durable::PRIVATE, damaged)?;
                 tracing::warn!(copy = %copy.display(), "the CNI configuration was not a valid list, replaced it");
             }
 
-            std::fs::rename(next, path)?;
+            durable::rename(&next, &path)?;
         }
 
         self.valid = Some(wanted);
@@ -189,7 +192,7 @@ fn write(path: &Path, text: &[u8]) -> io::Result<()> {
         .write(true)
         .create(true)
         .truncate(true)
-        .mode(0o600)
+        .mode(durable::PRIVATE)
         .open(path)?;
 
     file.write_all(text)?;
