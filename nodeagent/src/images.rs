@@ -10,6 +10,7 @@ mod access;
 mod archives;
 mod cluster;
 mod content;
+mod failure;
 mod hosts;
 mod keyring;
 mod lookups;
@@ -41,6 +42,7 @@ pub use sources::{HOSTS_DIR, ImageFiles, ImageSources, PROVIDERS_DIR};
 use self::access::{ImageAccess, PullRecords};
 use self::archives::ImageArchives;
 use self::cluster::ImageOrigin;
+use self::failure::{GENERIC_REASON, PullFailure, pull_reason};
 use self::keyring::{PullAuth, PullCredential, PullKeyring};
 use self::names::ImageNameStore;
 use self::peers::ImagePeers;
@@ -398,7 +400,10 @@ impl EnsureImageRequest<'_> {
         self.record(EventType::Normal, "Pulling", &format!("Pulling image {image:?}"));
         let begun = std::time::Instant::now();
 
-        let failure = match self.pull_now().await {
+        let PullFailure {
+            reason,
+            message: failure,
+        } = match self.pull_now().await {
             Ok(pulled) => {
                 let took = std::time::Duration::from_millis(begun.elapsed().as_millis() as u64);
                 let took = values::duration::format(took);
@@ -435,19 +440,18 @@ impl EnsureImageRequest<'_> {
         // The pull took time, and the back-off starts at its end.
         let failed = now + jiff::SignedDuration::try_from(begun.elapsed()).unwrap_or_default();
         let backoff = RetryBackoff::next(known.map(|pull| pull.backoff), failed, failed);
-        let reason = pull_reason(&failure);
         let error = format!("{reason}: {failure}");
         let retry_at = Some(failed + jiff::SignedDuration::from_secs(1));
         absent(reason, failure, Some(PullState { backoff, error }), retry_at)
     }
 
     /// Pulls the image and records who may use it.
-    async fn pull_now(&self) -> Result<Image, String> {
+    async fn pull_now(&self) -> Result<Image, PullFailure> {
         let runtime = self.images.runtime.as_ref();
         let ledger = &self.images.ledger;
 
         if let (ImageOrigin::Pushed(offer), Some(peers)) = (&self.origin, &self.images.peers) {
-            return Box::pin(self.pull_pushed(peers, offer)).await;
+            return Ok(Box::pin(self.pull_pushed(peers, offer)).await?);
         }
 
         let begun = ledger.begin(&self.full).await;
@@ -461,8 +465,13 @@ impl EnsureImageRequest<'_> {
         let result = match pulled {
             Ok((reference, credential)) => match runtime.image(reference).await {
                 Ok(Some(pulled)) => Ok((pulled, credential)),
-                Ok(None) => Err("the runtime does not report the image after the pull".to_owned()),
-                Err(error) => Err(error.to_string()),
+                Ok(None) => Err(PullFailure::from(
+                    "the runtime does not report the image after the pull".to_owned(),
+                )),
+                Err(error) => Err(PullFailure {
+                    reason: pull_reason(&error),
+                    message: error.to_string(),
+                }),
             },
             Err(error) => Err(error),
         };
@@ -478,8 +487,9 @@ impl EnsureImageRequest<'_> {
 
     /// Tries mirrors and logins one after the other. Returns the reference of the image, and the credential that other
     /// pods need to use it.
-    async fn pull_with_any(&self) -> Result<(String, Option<PullCredential>), String> {
+    async fn pull_with_any(&self) -> Result<(String, Option<PullCredential>), PullFailure> {
         let mut errors = Vec::new();
+        let mut reason = None;
 
         for PullAttempt { name, mirror, login } in self.attempts().await? {
             let (auth, owner) = login.map_or((None, None), |login| (Some(login.auth), login.owner));
@@ -491,7 +501,11 @@ impl EnsureImageRequest<'_> {
 
             let error = match (pulled, mirror) {
                 (Ok(reference), _) => return Ok((reference, owner)),
-                (Err(error), None) => error.to_string(),
+                (Err(error), None) => {
+                    // The first error of the registry itself decides.
+                    reason.get_or_insert(pull_reason(&error));
+                    error.to_string()
+                }
                 (Err(error), Some(url)) => {
                     let alias = name.split('/').next().unwrap_or_default();
 
@@ -507,7 +521,10 @@ impl EnsureImageRequest<'_> {
             }
         }
 
-        Err(errors.join("; "))
+        Err(PullFailure {
+            reason: reason.unwrap_or(GENERIC_REASON),
+            message: errors.join("; "),
+        })
     }
 
     async fn attempts(&self) -> Result<Vec<PullAttempt>, String> {
@@ -663,19 +680,6 @@ fn absent(
     }
 }
 
-/// The reason of a failed pull. The CRI tells two causes only by the first word of the runtime's message.
-fn pull_reason(failure: &str) -> &'static str {
-    let message = failure
-        .split_once(" desc = ")
-        .map_or(failure, |(_, message)| message);
-
-    let mut known = ["RegistryUnavailable", "SignatureValidationFailed"].into_iter();
-
-    known
-        .find(|reason| message.starts_with(reason))
-        .unwrap_or("ErrImagePull")
-}
-
 /// Returns the pull policy. The default depends on the tag.
 fn policy<'a>(wanted: Option<&'a str>, full: &str) -> &'a str {
     match wanted {
@@ -700,8 +704,7 @@ mod tests {
 
     #[test]
     fn two_causes_of_a_failed_pull_have_their_own_reasons() {
-        let reason =
-            |message: &str| pull_reason(&RuntimeError::from(tonic::Status::unknown(message)).to_string());
+        let reason = |message: &str| pull_reason(&RuntimeError::from(tonic::Status::unknown(message)));
 
         assert_eq!(reason("RegistryUnavailable: no route"), "RegistryUnavailable");
         assert_eq!(reason("SignatureValidationFailed"), "SignatureValidationFailed");

@@ -10,6 +10,7 @@ use api_objects::images::ImageOffer;
 use jiff::{SignedDuration, Timestamp};
 use proto::cri::Image;
 
+use super::failure::PullFailure;
 use super::keyring::PullCredential;
 use super::peers::{ImagePeers, PeerError, PodImage};
 use super::{EnsureImageRequest, ImageAvailability, absent, reference};
@@ -107,7 +108,7 @@ impl EnsureImageRequest<'_> {
     pub(super) async fn pull_shared(
         &self,
         peers: &Arc<ImagePeers>,
-    ) -> Result<(String, Option<PullCredential>), String> {
+    ) -> Result<(String, Option<PullCredential>), PullFailure> {
         let wanted = self.pod_image();
 
         let Some(offer) = peers.resolve(&wanted).await else {
@@ -151,13 +152,13 @@ impl EnsureImageRequest<'_> {
                 };
 
                 let image = installed.map_err(|error| match error {
-                    PeerError::NoNode => format!("{failure}; no other node has the image"),
-                    error => format!("{failure}; from other nodes: {error}"),
+                    PeerError::NoNode => failure.with_remark("no other node has the image"),
+                    error => failure.with_remark(&format!("from other nodes: {error}")),
                 })?;
 
                 let message = format!(
-                    "Using {}, which the registry has last named for image {:?}, because the pull has failed: {failure}",
-                    offer.digest, self.wanted.image
+                    "Using {}, which the registry has last named for image {:?}, because the pull has failed: {}",
+                    offer.digest, self.wanted.image, failure.message
                 );
 
                 self.record(EventType::Warning, "SharedImage", &message);
