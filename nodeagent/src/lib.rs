@@ -4,14 +4,17 @@
 //! and reports their status. It does not decide about placement and never accesses the store. Pure functions in
 //! `pod` and `model` make every decision about a pod; the rest of the crate observes and acts.
 //!
+//! Start at [`run_with`], which starts all tasks. Then follow a pod: `pod::supervisor` admits it, `pod::worker` observes it,
+//! `pod::plan` decides what to do, `pod::execute` does it, and `pod::report` sends its status.
+//!
 //! The modules form layers. A module imports only those in its own row and in the rows below.
 //!
 //! | Modules | Responsibility |
 //! |---|---|
 //! | `pod`, [`server`], [`check`] | one worker for each pod, which plans, acts and reports the status; the kubelet's HTTPS API; test pods |
-//! | `node`, `statics`, `pressure`, `orders`, `uninstall`, [`leftovers`] | the Node object, the pods that come from files, eviction, backups and moves of volumes, and the removal of a node |
+//! | `node`, `statics`, `pressure`, `volume_commands`, `uninstall`, [`leftovers`] | the Node object, the pods that come from files, eviction, backups and moves of volumes, and the removal of a node |
 //! | `volumes`, `hardware`, `registration` | the volumes and devices of a container, and the registration of their drivers |
-//! | `shared` | the state that all workers share |
+//! | `context` | the state that all workers share |
 //! | `container`, `probe`, [`logs`], `host` | the configuration, probes and logs of a container; facts about the host |
 //! | `options` | the settings that the caller passes in |
 //! | `images`, `pause`, `plugins`, [`runtime`] | images, and the clients of the container runtime and of drivers |
@@ -73,6 +76,7 @@ pub use uninstall::{UninstallError, uninstall};
 pub use volumes::datasets::obstacle_to_sized_volumes;
 pub use volumes::datasets::room::reserve_on;
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -91,16 +95,16 @@ use pod_table::PodTable;
 use runtime::ContainerRuntime;
 use state::StateDb;
 
+/// Pause between two attempts to reach the container runtime. No pod starts before it answers, so the pause is short.
+const RUNTIME_RETRY: Duration = Duration::from_millis(100);
+
 /// The reason why the agent could not start.
 #[derive(Debug, thiserror::Error)]
 pub enum AgentError {
     /// A directory of the agent could not be created.
     #[error("cannot create directory {path}")]
     #[allow(missing_docs, reason = "the field names say everything")]
-    Directory {
-        path: std::path::PathBuf,
-        source: std::io::Error,
-    },
+    Directory { path: PathBuf, source: std::io::Error },
     /// The HTTPS server could not be started.
     #[error("cannot start the HTTPS server on {address}")]
     #[allow(missing_docs, reason = "the field names say everything")]
@@ -119,9 +123,8 @@ pub fn run(
     shutdown: CancellationToken,
 ) -> BoxFuture<'static, Result<(), AgentError>> {
     Box::pin(async move {
-        let runtime: Arc<dyn ContainerRuntime> = Arc::new(
-            runtime::cri::CriClient::new(&options.runtime_endpoint).counting(options.metrics.clone()),
-        );
+        let cri_client = runtime::cri::CriClient::new(&options.runtime_endpoint);
+        let runtime = Arc::new(cri_client.counting(options.metrics.clone()));
 
         run_with(client, runtime, options, pod_rules, shutdown).await
     })
@@ -135,23 +138,7 @@ pub async fn run_with(
     pod_rules: PodRules,
     shutdown: CancellationToken,
 ) -> Result<(), AgentError> {
-    let of_plugins = registration::discovery::DIRECTORIES.map(|name| options.pods_dir.join(name));
-    let own = ["pods", hardware::pod_resources::DIRECTORY].map(|name| options.pods_dir.join(name));
-
-    // An administrator may have opened the logs to a collector that does not run as root.
-    let logs = Some(options.logs_dir.clone()).filter(|path| !path.exists() || !options.state_dir().exists());
-
-    for path in own.into_iter().chain(logs).chain(of_plugins) {
-        tree::private_directory(&path).map_err(|source| AgentError::Directory { path, source })?;
-    }
-
-    // Plugins in containers without privileges create their sockets there.
-    for name in registration::discovery::DIRECTORIES
-        .iter()
-        .filter(|_| options.has_selinux)
-    {
-        selinux::label(&options.pods_dir.join(name), "container_file_t");
-    }
+    create_directories(&options)?;
 
     let pods = PodTable::default();
     options.metrics.set_node(&options.node_name, &pods);
@@ -160,151 +147,185 @@ pub async fn run_with(
         options.metrics.set_certificate(&tls.certificate_pem);
     }
 
-    let server = match &options.tls {
-        None => None,
-        Some(tls) => {
-            let server = server::AgentServer::bind(options.listen, tls).await;
-
-            let server = server.map_err(|source| AgentError::Serve {
-                address: options.listen,
-                source,
-            })?;
-
-            Some(server.renewing(options.renewed_tls.clone(), options.metrics.clone()))
-        }
-    };
-
+    let server = bind_server(&options).await?;
     let stop = shutdown.child_token();
     let host_stopping = options.host_stopping.clone();
 
     // After a panic, the workers of this agent must end before those of the next one begin.
     let _ending = stop.clone().drop_guard();
 
-    let shared = tokio::select! {
-        shared = shared(client, runtime, options, pod_rules, &stop) => Arc::new(shared),
+    let context = tokio::select! {
+        context = build_context(client, runtime, options, pod_rules, &stop) => Arc::new(context),
         () = stop.cancelled() => return Ok(()),
         () = host_stopping.cancelled() => return Ok(()),
     };
 
     // All tasks run in one future, so that the port is closed when this function returns. The next agent can then bind it at once.
     let deadline = tokio::select! {
-        () = Box::pin(work(&shared, &pods, server, &stop)) => None,
+        () = Box::pin(run_tasks(&context, &pods, server, &stop)) => None,
         () = stop.cancelled() => None,
-        deadline = pressure::shutdown::end_pods(&shared, &pods) => deadline,
+        deadline = pressure::shutdown::end_pods(&context, &pods) => deadline,
     };
 
     stop.cancel();
 
     if let Some(deadline) = deadline {
-        pressure::shutdown::stop_containers(&shared, &pods, deadline).await;
+        pressure::shutdown::stop_containers(&context, &pods, deadline).await;
     }
 
     Ok(())
 }
 
+fn create_directories(options: &AgentOptions) -> Result<(), AgentError> {
+    let create = |path: PathBuf| {
+        tree::private_directory(&path).map_err(|source| AgentError::Directory { path, source })
+    };
+
+    // After the first start, an administrator may have opened the logs to a collector that does not run as root.
+    let keeps_logs_mode = options.logs_dir.exists() && options.state_dir().exists();
+
+    create(options.pods_dir.join("pods"))?;
+    create(options.pods_dir.join(hardware::pod_resources::DIRECTORY))?;
+
+    if !keeps_logs_mode {
+        create(options.logs_dir.clone())?;
+    }
+
+    for name in registration::discovery::DIRECTORIES {
+        create(options.pods_dir.join(name))?;
+    }
+
+    // Plugins in containers without privileges create their sockets there.
+    if options.has_selinux {
+        for name in registration::discovery::DIRECTORIES {
+            selinux::label(&options.pods_dir.join(name), "container_file_t");
+        }
+    }
+
+    Ok(())
+}
+
+/// Returns `None` for an agent without a certificate, which serves no HTTPS API.
+async fn bind_server(options: &AgentOptions) -> Result<Option<server::AgentServer>, AgentError> {
+    let Some(tls) = &options.tls else {
+        return Ok(None);
+    };
+
+    let address = options.listen;
+    let server = server::AgentServer::bind(address, tls)
+        .await
+        .map_err(|source| AgentError::Serve { address, source })?;
+
+    Ok(Some(
+        server.renewing(options.renewed_tls.clone(), options.metrics.clone()),
+    ))
+}
+
 /// Runs all tasks of the agent. Most restart on their own after a panic. A panic in the supervisor, the server or the plugins
 /// ends the agent, because their state is spread over many tasks; the caller then starts a new agent.
-async fn work(
-    shared: &Arc<AgentContext>,
+async fn run_tasks(
+    context: &Arc<AgentContext>,
     pods: &PodTable,
     server: Option<server::AgentServer>,
     stop: &CancellationToken,
 ) {
     let port = server.as_ref().map(server::AgentServer::port);
-    let post_hooks = Box::pin(volume_commands::recover(shared));
+    let post_hooks = Box::pin(volume_commands::recover(context));
 
     let serving = async {
         if let Some(server) = server {
-            server.run(Arc::clone(shared), pods.clone(), stop.clone()).await;
+            server.run(Arc::clone(context), pods.clone(), stop.clone()).await;
         }
     };
 
-    let (labels, current) = tokio::sync::watch::channel(None);
+    let (labels, node_labels) = tokio::sync::watch::channel(None);
 
-    let of_the_cluster = async {
-        let node = node::sync::register(shared, port).await;
+    let cluster_tasks = async {
+        let node = node::sync::register(context, port).await;
         labels.send_replace(Some(node.metadata.labels.clone().unwrap_or_default()));
 
         tokio::join!(
             retrying("node-labels", || node::labels::follow(
-                Arc::clone(shared),
+                Arc::clone(context),
                 labels.clone(),
                 stop.clone()
             )),
             retrying("node-status", || node::sync::run(
-                Arc::clone(shared),
+                Arc::clone(context),
                 node.clone(),
                 port,
                 stop.clone()
             )),
             retrying("volume-reclaim", || volumes::reclaim::run(
-                Arc::clone(shared),
+                Arc::clone(context),
                 stop.clone()
             )),
-            retrying("volume-unstage", || Box::pin(volumes::unstage_left(shared))),
+            retrying("volume-unstage", || Box::pin(volumes::unstage_left(context))),
             retrying("volume-limits", || Box::pin(
-                registration::csi_node::follow_limits(shared)
+                registration::csi_node::follow_limits(context)
             )),
-            Box::pin(registration::discovery::run(shared)),
+            Box::pin(registration::discovery::run(context)),
         );
     };
 
     // Static pods start while no API server answers.
-    let (checking, added) = tokio::sync::watch::channel(statics::Pods::new());
-    let files = statics::Files::follow(shared, added, stop);
-    let views = statics::mirror::SharedMirrorView::default();
+    let (check_pods, added_pods) = tokio::sync::watch::channel(statics::Pods::new());
+    let files = statics::Files::follow(context, added_pods, stop);
+    let mirrors = statics::mirror::SharedMirrorView::default();
 
-    let of_the_pods = async {
-        shared.images.prepare().await;
-        pause::ensure(shared.runtime.as_ref()).await;
+    let pod_tasks = async {
+        context.images.prepare().await;
+        pause::ensure(context.runtime.as_ref(), &context.state).await;
 
         let sources = supervisor::SupervisorSources {
-            labels: current,
+            labels: node_labels,
             files,
-            mirrors: views.clone(),
+            mirrors: mirrors.clone(),
         };
 
-        supervisor::run(Arc::clone(shared), pods.clone(), sources, stop.clone()).await;
+        supervisor::run(Arc::clone(context), pods.clone(), sources, stop.clone()).await;
     };
 
-    let device_plugins = shared.options.pods_dir.join("device-plugins");
+    let device_plugins = context.options.pods_dir.join("device-plugins");
 
     tokio::join!(
         serving,
         post_hooks,
-        of_the_cluster,
-        of_the_pods,
+        cluster_tasks,
+        pod_tasks,
         retrying("static-pods", || statics::mirror::run(
-            Arc::clone(shared),
-            views.clone(),
+            Arc::clone(context),
+            mirrors.clone(),
             stop.clone()
         )),
         retrying("log-rotation", || logs::rotate::run(
-            shared.runtime.as_ref(),
-            &shared.options.kubelet,
+            context.runtime.as_ref(),
+            &context.options.kubelet,
             pods.clone(),
             stop.clone()
         )),
-        retrying("usage", || shared
+        retrying("usage", || context
             .options
             .metrics
             .clone()
             .run_cpu_sampler(stop.clone())),
-        retrying("eviction", || Box::pin(pressure::evict::run(shared, pods))),
-        retrying("pushed-images", || Box::pin(shared.images.release_pushed())),
-        retrying("cpu-sets", || hardware::cpusets::run(shared)),
-        shared.devices.listen(&device_plugins),
+        retrying("eviction", || Box::pin(pressure::evict::run(context, pods))),
+        retrying("pushed-images", || Box::pin(context.images.release_pushed())),
+        retrying("cpu-sets", || hardware::cpusets::run(context)),
+        context.devices.listen(&device_plugins),
         retrying("pod-resources", || Box::pin(hardware::pod_resources::serve(
-            shared, pods
+            context, pods
         ))),
         retrying("check", || Box::pin(check::socket::serve(
-            shared, pods, &checking
+            context,
+            pods,
+            &check_pods
         ))),
     );
 }
 
 /// Waits for the runtime and collects what all workers share.
-async fn shared(
+async fn build_context(
     transport: kube::Client,
     runtime: Arc<dyn ContainerRuntime>,
     options: AgentOptions,
@@ -318,12 +339,18 @@ async fn shared(
     let state = StateDb::open(&options.state_dir()).await;
     let facts = HostFacts::read(&options);
 
-    let settings = ImageSettings {
-        cluster: options.has_cluster_images.then_some((
+    let cluster = if options.has_cluster_images {
+        Some((
             &transport,
             options.node_name.as_str(),
             facts.architecture.as_str(),
-        )),
+        ))
+    } else {
+        None
+    };
+
+    let settings = ImageSettings {
+        cluster,
         sources: &options.images,
         kubelet: &options.kubelet,
         runtime_endpoint: &options.runtime_endpoint,
@@ -393,6 +420,6 @@ async fn runtime_name(runtime: &dyn ContainerRuntime) -> String {
             Err(_) => {}
         }
 
-        tokio::time::sleep(Duration::from_millis(100)).await;
+        tokio::time::sleep(RUNTIME_RETRY).await;
     }
 }

@@ -22,7 +22,7 @@ const ANNOTATIONS: [&str; 2] = [
 const RATES: RangeInclusive<i64> = 1_000..=1_000_000_000_000_000;
 
 /// Checks the annotations before a sandbox is created. containerd could not remove a sandbox with an invalid one.
-pub async fn check(shared: &AgentContext, pod: &Pod) -> Result<(), String> {
+pub async fn check(context: &AgentContext, pod: &Pod) -> Result<(), String> {
     let Some(name) = ANNOTATIONS
         .into_iter()
         .find(|name| spec::annotation(pod, name).is_some())
@@ -38,9 +38,9 @@ pub async fn check(shared: &AgentContext, pod: &Pod) -> Result<(), String> {
         validate(pod)?;
 
         // The status that the agent has may be older than the last change of the CNI configuration.
-        match RuntimeReport::of(&shared.runtime.status().await.unwrap_or_default()).limits_bandwidth {
+        match RuntimeReport::of(&context.runtime.status().await.unwrap_or_default()).limits_bandwidth {
             Some(true) => return Ok(()),
-            _ if shared.options.cni_conf_dir.is_some() && !shaping::missing_modules().is_empty() => {
+            _ if context.options.cni_conf_dir.is_some() && !shaping::missing_modules().is_empty() => {
                 let modules = shaping::missing_modules().join(", ");
 
                 lacking =
@@ -48,7 +48,7 @@ pub async fn check(shared: &AgentContext, pod: &Pod) -> Result<(), String> {
 
                 &lacking
             }
-            Some(false) if shared.options.cni_conf_dir.is_some() => {
+            Some(false) if context.options.cni_conf_dir.is_some() => {
                 "the CNI configuration of this node has no plugin for it; install the plugin bandwidth beside bridge"
             }
             Some(false) => {
@@ -62,7 +62,7 @@ pub async fn check(shared: &AgentContext, pod: &Pod) -> Result<(), String> {
 
     let message = format!("The node cannot guarantee the limit in {name}: {why}");
 
-    shared
+    context
         .recorder
         .pod(pod, EventType::Warning, "BandwidthNotLimited", message);
 

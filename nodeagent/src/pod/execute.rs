@@ -16,14 +16,14 @@ use crate::model::spec;
 use crate::model::waiting::ContainerWaiting;
 use crate::volumes;
 
-/// Executes the actions in order, until one fails or the round is cancelled.
-pub async fn run(round: PodSync, actions: Vec<PodAction>) -> Result<(), ActionFailed> {
+/// Executes the actions in order, until one fails or the sync is cancelled.
+pub async fn run(pod_sync: PodSync, actions: Vec<PodAction>) -> Result<(), ActionFailed> {
     for action in actions {
-        if round.cancelled.is_cancelled() {
+        if pod_sync.cancelled.is_cancelled() {
             return Ok(());
         }
 
-        round.act(action).await?;
+        pod_sync.act(action).await?;
     }
 
     Ok(())
@@ -35,11 +35,11 @@ impl PodSync {
             PodAction::SetUp => self.set_up().await,
             PodAction::RunSandbox { attempt } => self.run_sandbox(attempt).await,
             PodAction::StopSandbox { id } => {
-                self.checked("stop sandbox", self.shared.runtime.stop_sandbox(id))
+                self.checked("stop sandbox", self.context.runtime.stop_sandbox(id))
                     .await
             }
             PodAction::RemoveSandbox { id } => {
-                self.checked("remove sandbox", self.shared.runtime.remove_sandbox(id))
+                self.checked("remove sandbox", self.context.runtime.remove_sandbox(id))
                     .await
             }
             PodAction::Start {
@@ -112,7 +112,7 @@ impl PodSync {
     }
 
     async fn set_up(&self) -> Result<(), ActionFailed> {
-        let options = &self.shared.options;
+        let options = &self.context.options;
         let pod = &self.pod;
         let pod_dir = options.pod_dir(spec::uid(pod));
         let logs = options.pod_log_dir(spec::namespace(pod), spec::name(pod), spec::uid(pod));
@@ -126,12 +126,12 @@ impl PodSync {
         if let Err(error) = created {
             let message = format!("error making pod data directories: {error}");
 
-            self.shared
+            self.context
                 .recorder
                 .pod(pod, EventType::Warning, "Failed", message);
 
             self.send(WorkerUpdate::Volumes(
-                self.memory.volumes.after_failure(self.now()),
+                self.worker_state.volumes.after_failure(self.now()),
             ));
 
             return Ok(());
@@ -139,7 +139,7 @@ impl PodSync {
 
         // The handler is recorded now, so that a pod of an earlier agent restarts without the API server.
         if !self.observed.containers.is_empty() {
-            self.unless_cancelled(isolation::handler(&self.shared, pod, &self.observed))
+            self.unless_cancelled(isolation::handler(&self.context, pod, &self.observed))
                 .await;
         }
 
@@ -150,10 +150,10 @@ impl PodSync {
             return Ok(());
         }
 
-        let downward_values = self.shared.downward_values(pod, &self.ips());
+        let downward_values = self.context.downward_values(pod, &self.ips());
 
         let context = volumes::VolumeSetupContext {
-            shared: &self.shared,
+            shared: &self.context,
             pod_dir: &pod_dir,
             downward_values: &downward_values,
             now: self.now(),
@@ -164,7 +164,7 @@ impl PodSync {
                 count: spec::needed_volumes(pod).count(),
             })),
             Some(Err(failure)) => {
-                self.shared
+                self.context
                     .recorder
                     .pod(pod, EventType::Warning, "FailedMount", failure.to_string());
 
@@ -174,7 +174,7 @@ impl PodSync {
 
                 self.send(WorkerUpdate::Volumes(match failure.is_locked() {
                     true => VolumeSetupState::while_locked(self.now()),
-                    false => self.memory.volumes.after_failure(self.now()),
+                    false => self.worker_state.volumes.after_failure(self.now()),
                 }));
             }
             None => {}
@@ -185,8 +185,8 @@ impl PodSync {
 
     /// Returns whether the pod has its devices and exclusive CPUs.
     async fn get_hardware(&self) -> bool {
-        let (reason, message) = match grant::assign(&self.shared, &self.pod).await {
-            Ok(()) => match claims::prepare(&self.shared, &self.pod).await {
+        let (reason, message) = match grant::assign(&self.context, &self.pod).await {
+            Ok(()) => match claims::prepare(&self.context, &self.pod).await {
                 Ok(()) => return true,
                 Err(why) => (
                     "FailedPrepareDynamicResources",
@@ -202,12 +202,12 @@ impl PodSync {
             }
         };
 
-        self.shared
+        self.context
             .recorder
             .pod(&self.pod, EventType::Warning, reason, message);
 
         self.send(WorkerUpdate::Volumes(
-            self.memory.volumes.after_failure(self.now()),
+            self.worker_state.volumes.after_failure(self.now()),
         ));
 
         false
@@ -216,7 +216,7 @@ impl PodSync {
     /// Creates the pod's cgroup. If its containers run already, a resize may be incomplete, and the next plan completes it.
     async fn create_cgroup(&self) -> std::io::Result<()> {
         let is_new = self.observed.containers.is_empty();
-        let cgroups = &self.shared.cgroups;
+        let cgroups = &self.context.cgroups;
 
         let size = if is_new {
             resources::totals(&self.pod)
@@ -235,35 +235,38 @@ impl PodSync {
     }
 
     async fn run_sandbox(&self, attempt: u32) -> Result<(), ActionFailed> {
-        let options = &self.shared.options;
+        let options = &self.context.options;
         let pod = &self.pod;
         options.metrics.user_namespace(pod, false);
 
         if attempt > 0 {
             let message = "Pod sandbox changed, it will be killed and re-created.";
 
-            self.shared
+            self.context
                 .recorder
                 .pod(pod, EventType::Normal, "SandboxChanged", message);
         }
 
-        let isolation = match bandwidth::check(&self.shared, pod).await {
-            Ok(()) => isolation::of(&self.shared, pod, &self.observed).await,
+        let isolation = match bandwidth::check(&self.context, pod).await {
+            Ok(()) => isolation::of(&self.context, pod, &self.observed).await,
             Err(why) => Err(why),
         };
 
         let created = match isolation {
             Ok(mut isolation) => {
-                isolation.is_pause_confined = crate::pause::is_built_in(self.shared.runtime.as_ref()).await;
+                isolation.is_pause_confined =
+                    crate::pause::is_built_in(self.context.runtime.as_ref(), &self.context.state).await;
                 let dns = self.dns();
 
                 for (reason, message) in dns.warnings {
-                    self.shared.recorder.pod(pod, EventType::Warning, reason, message);
+                    self.context
+                        .recorder
+                        .pod(pod, EventType::Warning, reason, message);
                 }
 
-                let cgroup_parent = self.shared.cgroups.parent(pod);
+                let cgroup_parent = self.context.cgroups.parent(pod);
                 let config = sandbox::config(pod, attempt, dns.config, cgroup_parent, &isolation, options);
-                let created = self.shared.runtime.run_sandbox(config, isolation.handler).await;
+                let created = self.context.runtime.run_sandbox(config, isolation.handler).await;
                 created.map_err(|error| error.to_string())
             }
             Err(why) => Err(why),
@@ -275,7 +278,7 @@ impl PodSync {
                 options.metrics.user_namespace(pod, true);
                 let message = format!("Failed to create pod sandbox: {error}");
 
-                self.shared
+                self.context
                     .recorder
                     .pod(pod, EventType::Warning, "FailedCreatePodSandBox", message);
 
@@ -287,15 +290,15 @@ impl PodSync {
     }
 
     async fn tear_down(&self) -> Result<(), ActionFailed> {
-        let pod_dir = self.shared.options.pod_dir(spec::uid(&self.pod));
-        let shared = &self.shared;
+        let pod_dir = self.context.options.pod_dir(spec::uid(&self.pod));
+        let context = &self.context;
         let uid = spec::uid(&self.pod);
 
         let released = Box::pin(async {
-            grant::release(shared, uid).await?;
-            claims::release(shared, uid).await?;
+            grant::release(context, uid).await?;
+            claims::release(context, uid).await?;
 
-            volumes::tear_down(shared, uid)
+            volumes::tear_down(context, uid)
                 .await
                 .map_err(|error| error.to_string())
         });
@@ -310,11 +313,11 @@ impl PodSync {
             return Err(ActionFailed);
         }
 
-        let runtime = self.shared.runtime.as_ref();
+        let runtime = self.context.runtime.as_ref();
         let released = volumes::image::release(runtime, &pod_dir, spec::uid(&self.pod));
         self.checked("release image volumes", Box::pin(released)).await?;
-        self.shared.cgroups.remove(&self.pod).await;
-        self.shared.objects.forget(spec::uid(&self.pod));
+        self.context.cgroups.remove(&self.pod).await;
+        self.context.objects.forget(spec::uid(&self.pod));
         self.send(WorkerUpdate::TornDown);
         Ok(())
     }
@@ -322,11 +325,11 @@ impl PodSync {
     fn remove_directories(&self) -> Result<(), ActionFailed> {
         // Deleting through a mount would destroy data that does not belong to the pod.
         assert!(
-            self.memory.torn_down,
+            self.worker_state.torn_down,
             "directories are removed only after the volumes are unmounted"
         );
 
-        let options = &self.shared.options;
+        let options = &self.context.options;
         let pod = &self.pod;
         cleanup::remove_logs(options, spec::uid(pod));
         let removed = volumes::remove(&options.pod_dir(spec::uid(pod)));
@@ -341,7 +344,7 @@ impl PodSync {
     async fn remove_container(&self, id: &str) -> Result<(), ActionFailed> {
         self.checked(
             "remove container",
-            self.shared.runtime.remove_container(id.to_owned()),
+            self.context.runtime.remove_container(id.to_owned()),
         )
         .await?;
 
@@ -373,7 +376,7 @@ impl PodSync {
             .map(|run| run.attempt)
             .collect();
 
-        cleanup::remove_runs(&self.shared.options, &self.pod, &removed.name, newest, &existing);
+        cleanup::remove_runs(&self.context.options, &self.pod, &removed.name, newest, &existing);
         Ok(())
     }
 }

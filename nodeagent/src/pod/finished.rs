@@ -8,12 +8,12 @@ use crate::model::spec::{self, ContainerType};
 
 /// Whether the work of the pod is done: all main containers have ended, or an init container has failed, and none of them
 /// restarts. Sidecars then end as well.
-pub(super) fn has_finished(pod: &Pod, observed: &RuntimePod, memory: &WorkerState) -> bool {
+pub(super) fn has_finished(pod: &Pod, observed: &RuntimePod, worker_state: &WorkerState) -> bool {
     let exit_code = |role, container: &Spec| {
         let latest = observed.latest(&container.name)?;
 
         let is_final = latest.state == RuntimeContainerState::Exited
-            && !memory.starting.contains(&container.name)
+            && !worker_state.starting.contains(&container.name)
             && !spec::restarts(pod, role, container, latest.exit_code);
 
         is_final.then_some(latest.exit_code)

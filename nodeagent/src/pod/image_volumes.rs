@@ -19,11 +19,11 @@ pub type RuntimeMounts = BTreeMap<String, ImageSpec>;
 
 /// Pulls the images of the container's volumes whose files are not mounted yet. Returns `None` if the container has to
 /// wait; the worker then knows the reason.
-pub async fn pull(round: &PodSync, container: &Container) -> Option<PulledImages> {
-    let pod_dir = round.shared.options.pod_dir(spec::uid(&round.pod));
+pub async fn pull(pod_sync: &PodSync, container: &Container) -> Option<PulledImages> {
+    let pod_dir = pod_sync.context.options.pod_dir(spec::uid(&pod_sync.pod));
     let mut pulled = PulledImages::new();
 
-    for (volume, source) in used(round, container) {
+    for (volume, source) in used(pod_sync, container) {
         let is_mounted = volumes::path(&pod_dir, volume).is_some_and(|path| {
             // If the mounts cannot be read, mounting will fail and give the reason.
             image::is_mounted(&path).unwrap_or(false)
@@ -34,23 +34,26 @@ pub async fn pull(round: &PodSync, container: &Container) -> Option<PulledImages
         }
 
         let wanted = RequiredImage {
-            pod: &round.pod,
+            pod: &pod_sync.pod,
             container: None,
             image: source.reference.as_deref().unwrap_or_default(),
             policy: source.pull_policy.as_deref(),
         };
 
-        pulled.insert(volume.name.clone(), pull::ensure(round, container, wanted).await?);
+        pulled.insert(
+            volume.name.clone(),
+            pull::ensure(pod_sync, container, wanted).await?,
+        );
     }
 
     Some(pulled)
 }
 
 /// Mounts the files of pulled images in the pod's directory. Returns the images that the runtime mounts itself.
-pub async fn mount(round: &PodSync, pulled: &PulledImages) -> Result<RuntimeMounts, String> {
-    let pod_dir = round.shared.options.pod_dir(spec::uid(&round.pod));
+pub async fn mount(pod_sync: &PodSync, pulled: &PulledImages) -> Result<RuntimeMounts, String> {
+    let pod_dir = pod_sync.context.options.pod_dir(spec::uid(&pod_sync.pod));
     let mut by_runtime = RuntimeMounts::new();
-    let volumes = spec::spec(&round.pod).volumes.iter().flatten();
+    let volumes = spec::spec(&pod_sync.pod).volumes.iter().flatten();
 
     for volume in volumes {
         let Some(pulled) = pulled.get(&volume.name) else {
@@ -59,7 +62,7 @@ pub async fn mount(round: &PodSync, pulled: &PulledImages) -> Result<RuntimeMoun
 
         let path = volumes::path(&pod_dir, volume).expect("image volumes have a path");
 
-        if !mount_one(round, &volume.name, pulled, &path).await? {
+        if !mount_one(pod_sync, &volume.name, pulled, &path).await? {
             let reference = volume.image.as_ref().and_then(|source| source.reference.clone());
 
             let image = ImageSpec {
@@ -76,10 +79,10 @@ pub async fn mount(round: &PodSync, pulled: &PulledImages) -> Result<RuntimeMoun
 }
 
 /// Returns whether the files are mounted at `path`.
-async fn mount_one(round: &PodSync, volume: &str, pulled: &Image, path: &Path) -> Result<bool, String> {
+async fn mount_one(pod_sync: &PodSync, volume: &str, pulled: &Image, path: &Path) -> Result<bool, String> {
     let failed = |error: String| format!("ImageVolumeMountFailed: volume {volume:?}: {error}");
-    let key = image::key(spec::uid(&round.pod), volume);
-    let files = round.shared.runtime.image_files(pulled.id.clone(), key).await;
+    let key = image::key(spec::uid(&pod_sync.pod), volume);
+    let files = pod_sync.context.runtime.image_files(pulled.id.clone(), key).await;
 
     match files.map_err(|error| failed(error.message))? {
         Some(files) => image::mount(path, &files)
@@ -90,11 +93,11 @@ async fn mount_one(round: &PodSync, volume: &str, pulled: &Image, path: &Path) -
 }
 
 fn used<'a>(
-    round: &'a PodSync,
+    pod_sync: &'a PodSync,
     container: &'a Container,
 ) -> impl Iterator<Item = (&'a k8s_openapi::api::core::v1::Volume, &'a ImageVolumeSource)> {
     let mounts = container.volume_mounts.as_deref().unwrap_or_default();
-    let volumes = spec::spec(&round.pod).volumes.iter().flatten();
+    let volumes = spec::spec(&pod_sync.pod).volumes.iter().flatten();
 
     volumes
         .filter(|volume| mounts.iter().any(|mount| mount.name == volume.name))

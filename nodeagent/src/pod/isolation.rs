@@ -3,7 +3,6 @@
 //! Upstream: `pkg/kubelet/runtimeclass`, `pkg/kubelet/userns`.
 
 use std::collections::BTreeSet;
-use std::io::Write as _;
 use std::path::Path;
 use std::sync::Mutex;
 
@@ -28,11 +27,11 @@ const HANDLER_FILE: &str = "runtime-handler";
 static ASSIGNING: Mutex<()> = Mutex::new(());
 
 /// Returns the isolation of a pod, or the reason why the node cannot provide it.
-pub async fn of(shared: &AgentContext, pod: &Pod, observed: &RuntimePod) -> Result<PodIsolation, String> {
-    let handler = handler(shared, pod, observed).await?;
+pub async fn of(context: &AgentContext, pod: &Pod, observed: &RuntimePod) -> Result<PodIsolation, String> {
+    let handler = handler(context, pod, observed).await?;
 
     let (namespaces, recursive_read_only) = {
-        let support = shared.support.read().expect("no panic while held");
+        let support = context.support.read().expect("no panic while held");
 
         (
             support.user_namespaces(&handler),
@@ -43,7 +42,7 @@ pub async fn of(shared: &AgentContext, pod: &Pod, observed: &RuntimePod) -> Resu
     let first_user = match spec::spec(pod).host_users {
         Some(false) if !namespaces => return Err(unsupported(&handler)),
         Some(false) => {
-            let pods = shared.options.pods_dir.join("pods");
+            let pods = context.options.pods_dir.join("pods");
             let first = assign(&pods, spec::uid(pod));
             Some(first.map_err(|error| format!("cannot assign user ids to the pod: {error}"))?)
         }
@@ -69,7 +68,7 @@ fn unsupported(handler: &str) -> String {
 
 /// Returns the handler of the pod's runtime class; that of the runtime has an empty name. A pod keeps its handler once it has
 /// a container, and then restarts without the API server. Until then, users can replace a wrong class.
-pub async fn handler(shared: &AgentContext, pod: &Pod, observed: &RuntimePod) -> Result<String, String> {
+pub async fn handler(context: &AgentContext, pod: &Pod, observed: &RuntimePod) -> Result<String, String> {
     let Some(name) = spec::spec(pod)
         .runtime_class_name
         .as_deref()
@@ -78,7 +77,7 @@ pub async fn handler(shared: &AgentContext, pod: &Pod, observed: &RuntimePod) ->
         return Ok(String::new());
     };
 
-    let file = shared.options.pod_dir(spec::uid(pod)).join(HANDLER_FILE);
+    let file = context.options.pod_dir(spec::uid(pod)).join(HANDLER_FILE);
 
     // The line break shows that the file is complete.
     let recorded = std::fs::read_to_string(&file).unwrap_or_default();
@@ -90,7 +89,7 @@ pub async fn handler(shared: &AgentContext, pod: &Pod, observed: &RuntimePod) ->
         return Ok(handler.to_owned());
     }
 
-    let client = shared.objects.client();
+    let client = context.objects.client();
     let classes = ResourceType::of::<RuntimeClass>();
     let class = request::within(request::SHORT, client.get::<RuntimeClass>(&classes, "", name)).await;
 
@@ -128,12 +127,9 @@ fn assign(pods: &Path, uid: &str) -> std::io::Result<u32> {
     let first = first.ok_or_else(|| std::io::Error::other("all user ids are in use"))?;
     let mapping = json!([{ "hostId": first, "containerId": 0, "length": IDS_PER_POD }]);
     let text = json!({ "uidMappings": mapping, "gidMappings": mapping }).to_string();
-    let next = pods.join(uid).join(".userns.next");
-    let mut file = std::fs::File::create(&next)?;
-    file.write_all(text.as_bytes())?;
-    file.sync_all()?;
-    std::fs::rename(next, pods.join(uid).join(FILE))?;
-    std::fs::File::open(pods.join(uid))?.sync_all()?;
+
+    durable::write(&pods.join(uid).join(FILE), durable::PUBLIC, text)?;
+
     Ok(first)
 }
 

@@ -2,7 +2,7 @@
 //!
 //! Each pod has one [`worker`], which observes the runtime, calls the pure functions, and acts through [`execute`].
 //! [`plan`] decides the next actions, [`status`] and [`phase`] decide what is reported. The [`supervisor`] starts the
-//! workers. [`action`] lists what a plan can contain, and [`round`] holds the inputs of the actions.
+//! workers. [`action`] lists what a plan can contain, and [`pod_sync`] holds the inputs of the actions.
 //!
 //! No module that this one uses imports it: what they need to know about a pod is in `model` and `pod_table`.
 //!
@@ -41,5 +41,7 @@ pub mod worker_state;
 mod plan_tests;
 #[cfg(test)]
 mod resize_tests;
+#[cfg(test)]
+mod situation;
 #[cfg(test)]
 mod status_tests;

@@ -36,11 +36,11 @@ pub struct RuntimeStatusCache {
 
 /// Observes one pod. Requests details only of containers and sandboxes whose state has changed.
 pub async fn observe(
-    shared: &AgentContext,
+    context: &AgentContext,
     pod: &Pod,
     known: &mut RuntimeStatusCache,
 ) -> Result<RuntimePod, RuntimeError> {
-    let runtime = shared.runtime.as_ref();
+    let runtime = context.runtime.as_ref();
     let label = (labels::POD_UID.to_owned(), spec::uid(pod).to_owned());
     let inventory = runtime.inventory(label).await?;
     let is_left = !runs_under_kubelet(&inventory);
@@ -48,7 +48,7 @@ pub async fn observe(
     let is_ours = |labels: &std::collections::HashMap<String, String>| {
         labels
             .get(NODE_LABEL)
-            .map_or(is_left, |node| *node == shared.options.node_name)
+            .map_or(is_left, |node| *node == context.options.node_name)
     };
 
     let mut observed = RuntimePod::default();
@@ -68,7 +68,7 @@ pub async fn observe(
     {
         observed
             .containers
-            .extend(container(shared, pod, item, known).await?);
+            .extend(container(context, pod, item, known).await?);
     }
 
     observed
@@ -151,7 +151,7 @@ async fn sandbox(
 }
 
 async fn container(
-    shared: &AgentContext,
+    context: &AgentContext,
     pod: &Pod,
     item: cri::Container,
     known: &RuntimeStatusCache,
@@ -166,7 +166,7 @@ async fn container(
         return Ok(Some(known.clone()));
     }
 
-    let status = match shared.runtime.container_status(item.id.clone()).await {
+    let status = match context.runtime.container_status(item.id.clone()).await {
         Err(error) if error.is_not_found() => return Ok(None),
         other => other?,
     };
@@ -203,7 +203,7 @@ async fn container(
 
     if found.state == RuntimeContainerState::Exited {
         let file = start::termination_log(
-            &shared.options.pod_dir(spec::uid(pod)),
+            &context.options.pod_dir(spec::uid(pod)),
             &found.name,
             found.attempt,
         );

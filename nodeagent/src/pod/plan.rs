@@ -1,7 +1,7 @@
 //! Decides the next actions for one pod.
 //!
 //! `plan` compares the specification with the observed state and returns the actions that are possible now, in order.
-//! It has no state: after every round the worker observes the runtime and plans again, so that a failed action is
+//! It has no state: after every sync the worker observes the runtime and plans again, so that a failed action is
 //! planned once more. It never touches containers of other pods, and never restarts a container that runs as
 //! specified.
 //!
@@ -23,6 +23,9 @@ use crate::model::backoff::RetryBackoff;
 use crate::model::observed::{ObservedContainer, ObservedSandbox, RuntimeContainerState, RuntimePod};
 use crate::model::spec::{self, ContainerType};
 
+/// Number of containers of one name that stay: the newest, and the one before it for `logs --previous` and lastState.
+const CONTAINERS_KEPT: u32 = 2;
+
 /// The desired state of the pod.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PodGoal {
@@ -39,7 +42,7 @@ pub enum PodGoal {
 pub struct PodSyncView<'a> {
     pub pod: &'a Pod,
     pub observed: &'a RuntimePod,
-    pub memory: &'a WorkerState,
+    pub worker_state: &'a WorkerState,
     pub goal: PodGoal,
     pub now: Timestamp,
 }
@@ -69,7 +72,10 @@ impl PodSyncPlan {
 
     /// Plans again at this time at the latest.
     pub fn wake(&mut self, at: Timestamp) {
-        self.wake_at = Some(self.wake_at.map_or(at, |other| other.min(at)));
+        self.wake_at = match self.wake_at {
+            Some(planned) => Some(planned.min(at)),
+            None => Some(at),
+        };
     }
 }
 
@@ -86,33 +92,38 @@ pub fn plan(view: &PodSyncView<'_>) -> PodSyncPlan {
 }
 
 fn plan_run(view: &PodSyncView<'_>) -> PodSyncPlan {
-    let mut plan = match volume_step(view) {
+    let mut plan = PodSyncPlan::default();
+
+    match volume_step(view) {
         NextAction::Do(action) => return PodSyncPlan::act(action),
-        NextAction::Wait(at) => {
-            return PodSyncPlan {
-                wake_at: Some(at),
-                ..PodSyncPlan::default()
-            };
+        NextAction::Wait(retry_at) => {
+            plan.wake(retry_at);
+            return plan;
         }
-        NextAction::Done => PodSyncPlan::default(),
-    };
-
-    let sources = reset::sources(view.pod, view.observed);
-
-    if sources.iter().any(|source| back_off(view, source).is_none()) {
-        return PodSyncPlan {
-            actions: reset::actions(view.pod, view.observed),
-            ..plan
-        };
+        NextAction::Done => {}
     }
 
-    sources
-        .iter()
-        .for_each(|source| hold_back(view, source, &mut plan));
+    // The exit of certain containers restarts all containers, as soon as the back-off of one of them has ended.
+    let reset_sources = reset::sources(view.pod, view.observed);
 
-    if has_finished(view.pod, view.observed, view.memory) {
+    if reset_sources
+        .iter()
+        .any(|source| back_off(view, source).is_none())
+    {
+        plan.actions = reset::actions(view.pod, view.observed);
+        return plan;
+    }
+
+    for source in &reset_sources {
+        hold_back(view, source, &mut plan);
+    }
+
+    if has_finished(view.pod, view.observed, view.worker_state) {
         // The status becomes final when no container runs, and then the goal becomes Stop.
-        plan.actions.extend(kill_all(view));
+        if let Some(kill) = kill_all(view) {
+            plan.actions.push(kill);
+        }
+
         return plan;
     }
 
@@ -120,11 +131,16 @@ fn plan_run(view: &PodSyncView<'_>) -> PodSyncPlan {
         return plan_sandbox(view, plan);
     };
 
-    let (steps, retry_at) = resize::plan(view.pod, view.observed, view.memory, view.now);
-    plan.actions.extend(steps);
-    retry_at.into_iter().for_each(|at| plan.wake(at));
+    let (resize_actions, retry_at) = resize::plan(view.pod, view.observed, view.worker_state, view.now);
+    plan.actions.extend(resize_actions);
+
+    if let Some(retry_at) = retry_at {
+        plan.wake(retry_at);
+    }
+
     plan_containers(view, sandbox, &mut plan);
     plan.actions.extend(remove_surplus(view.observed));
+
     plan
 }
 
@@ -136,12 +152,12 @@ enum NextAction {
 
 /// Returns the action for the volumes. No container may start before they are set up.
 fn volume_step(view: &PodSyncView<'_>) -> NextAction {
-    match view.memory.volumes {
+    match view.worker_state.volumes {
         VolumeSetupState::Unknown => NextAction::Do(PodAction::SetUp),
         VolumeSetupState::Failed { retry_at, .. } if view.now >= retry_at => NextAction::Do(PodAction::SetUp),
         // Running containers continue. Probes are not acted upon until the volumes are set up.
         VolumeSetupState::Failed { retry_at, .. } => NextAction::Wait(retry_at),
-        VolumeSetupState::Ready { .. } if view.memory.volumes.are_ready(view.pod) => NextAction::Done,
+        VolumeSetupState::Ready { .. } if view.worker_state.volumes.are_ready(view.pod) => NextAction::Done,
         VolumeSetupState::Ready { .. } => NextAction::Do(PodAction::SetUp),
     }
 }
@@ -149,7 +165,12 @@ fn volume_step(view: &PodSyncView<'_>) -> NextAction {
 /// Stops all running containers, if there are any.
 fn kill_all(view: &PodSyncView<'_>) -> Option<PodAction> {
     let kills = kill::all(view.pod, view.observed);
-    (!kills.is_empty()).then_some(PodAction::Kill(kills))
+
+    if kills.is_empty() {
+        return None;
+    }
+
+    Some(PodAction::Kill(kills))
 }
 
 /// Replaces a missing or unusable sandbox, after stopping the containers of the old one.
@@ -163,24 +184,25 @@ fn plan_sandbox(view: &PodSyncView<'_>, mut plan: PodSyncPlan) -> PodSyncPlan {
         return plan;
     }
 
-    match view.memory.sandbox_retry_at {
-        Some(retry_at) if view.now < retry_at => plan.wake(retry_at),
-        _ => {
-            // A sandbox whose pause process has died still occupies its network.
-            plan.actions.extend(stop_sandboxes(view.observed));
-
-            let attempt = view
-                .observed
-                .sandboxes
-                .first()
-                .map_or(0, |sandbox| sandbox.attempt + 1);
-
-            plan.actions.push(PodAction::RunSandbox { attempt });
-
-            // Sandboxes that die at once would otherwise accumulate.
-            plan.actions.extend(remove_surplus(view.observed));
-        }
+    if let Some(retry_at) = view.worker_state.sandbox_retry_at
+        && view.now < retry_at
+    {
+        plan.wake(retry_at);
+        return plan;
     }
+
+    // A sandbox whose pause process has died still occupies its network.
+    plan.actions.extend(stop_sandboxes(view.observed));
+
+    let attempt = match view.observed.sandboxes.first() {
+        Some(newest) => newest.attempt + 1,
+        None => 0,
+    };
+
+    plan.actions.push(PodAction::RunSandbox { attempt });
+
+    // Sandboxes that die at once would otherwise accumulate.
+    plan.actions.extend(remove_surplus(view.observed));
 
     plan
 }
@@ -193,15 +215,14 @@ fn stop_sandboxes(observed: &RuntimePod) -> impl Iterator<Item = PodAction> + '_
 
 /// Whether a new sandbox is needed. Not if all containers have ended and none restarts.
 fn wants_sandbox(view: &PodSyncView<'_>) -> bool {
-    view.observed.containers.is_empty()
-        || spec::main_containers(view.pod).iter().any(|container| {
-            should_start(
-                view.pod,
-                ContainerType::Main,
-                container,
-                view.observed.latest(&container.name),
-            )
-        })
+    if view.observed.containers.is_empty() {
+        return true;
+    }
+
+    spec::main_containers(view.pod).iter().any(|container| {
+        let latest = view.observed.latest(&container.name);
+        should_start(view.pod, ContainerType::Main, container, latest)
+    })
 }
 
 /// Whether a new container with this name is needed.
@@ -211,11 +232,16 @@ fn should_start(
     container: &Spec,
     latest: Option<&ObservedContainer>,
 ) -> bool {
-    match latest.map(|latest| (latest.state, latest.exit_code)) {
-        None | Some((RuntimeContainerState::Created | RuntimeContainerState::Unknown, _)) => true,
-        Some((RuntimeContainerState::Running, _)) => false,
+    let Some(latest) = latest else {
+        return true;
+    };
+
+    match latest.state {
+        RuntimeContainerState::Created | RuntimeContainerState::Unknown => true,
+        RuntimeContainerState::Running => false,
         // A container that restarts all containers is not started alone.
-        Some((RuntimeContainerState::Exited, code)) => {
+        RuntimeContainerState::Exited => {
+            let code = latest.exit_code;
             spec::restarts(pod, role, container, code) && !reset::is_triggered(container, code)
         }
     }
@@ -239,10 +265,12 @@ fn plan_containers(view: &PodSyncView<'_>, sandbox: &ObservedSandbox, plan: &mut
     for container in spec::main_containers(view.pod) {
         let latest = view.observed.latest(&container.name);
 
-        if let Some(running) = latest.filter(|latest| latest.is_running()) {
+        if let Some(running) = latest
+            && running.is_running()
+        {
             plan_running(view, sandbox, ContainerType::Main, container, running, plan);
         } else if should_start(view.pod, ContainerType::Main, container, latest)
-            || latest.is_some_and(|latest| view.memory.replaced.contains(&latest.id))
+            || latest.is_some_and(|latest| view.worker_state.replaced.contains(&latest.id))
         {
             plan_start(view, sandbox, ContainerType::Main, container, latest, plan);
         }
@@ -251,32 +279,41 @@ fn plan_containers(view: &PodSyncView<'_>, sandbox: &ObservedSandbox, plan: &mut
 
 /// Plans the init containers and sidecars, in order. Returns whether the main containers may start.
 fn plan_init(view: &PodSyncView<'_>, sandbox: &ObservedSandbox, plan: &mut PodSyncPlan) -> bool {
-    let all = spec::init_containers(view.pod);
+    let init_containers = spec::init_containers(view.pod);
     let latest = |container: &Spec| view.observed.latest_in(&sandbox.id, &container.name);
 
     // A container implies that those before it have succeeded, even if the runtime no longer has them. A sidecar before
     // it that restarts does not delay the others.
-    let reached = match is_initialized(view, sandbox) {
-        true => all.len(),
-        false => all
+    let reached = if is_initialized(view, sandbox) {
+        init_containers.len()
+    } else {
+        let last_created = init_containers
             .iter()
-            .rposition(|container| latest(container).is_some())
-            .unwrap_or(0),
+            .rposition(|container| latest(container).is_some());
+        last_created.unwrap_or(0)
     };
 
-    for sidecar in all[..reached]
-        .iter()
-        .filter(|container| spec::is_sidecar(container))
-    {
-        plan_sidecar(view, sandbox, sidecar, latest(sidecar), plan);
+    let (passed, remaining) = init_containers.split_at(reached);
+
+    for container in passed {
+        if spec::is_sidecar(container) {
+            plan_sidecar(view, sandbox, container, latest(container), plan);
+        }
     }
 
-    all[reached..]
-        .iter()
-        .all(|container| match spec::is_sidecar(container) {
-            true => plan_sidecar(view, sandbox, container, latest(container), plan),
-            false => plan_once(view, sandbox, container, latest(container), plan),
-        })
+    for container in remaining {
+        let lets_next_start = if spec::is_sidecar(container) {
+            plan_sidecar(view, sandbox, container, latest(container), plan)
+        } else {
+            plan_once(view, sandbox, container, latest(container), plan)
+        };
+
+        if !lets_next_start {
+            return false;
+        }
+    }
+
+    true
 }
 
 /// Whether a main container exists in this sandbox, which implies that its init containers have succeeded.
@@ -294,9 +331,11 @@ fn plan_sidecar(
     latest: Option<&ObservedContainer>,
     plan: &mut PodSyncPlan,
 ) -> bool {
-    if let Some(running) = latest.filter(|latest| latest.is_running()) {
+    if let Some(running) = latest
+        && running.is_running()
+    {
         plan_running(view, sandbox, ContainerType::Sidecar, container, running, plan);
-        return has_started(view.memory, container, running);
+        return has_started(view.worker_state, container, running);
     }
 
     if should_start(view.pod, ContainerType::Sidecar, container, latest) {
@@ -307,8 +346,8 @@ fn plan_sidecar(
 }
 
 /// Whether the startup probe has succeeded, if there is one.
-fn has_started(memory: &WorkerState, container: &Spec, running: &ObservedContainer) -> bool {
-    container.startup_probe.is_none() || memory.started.get(&running.id) == Some(&true)
+fn has_started(worker_state: &WorkerState, container: &Spec, running: &ObservedContainer) -> bool {
+    container.startup_probe.is_none() || worker_state.started.get(&running.id) == Some(&true)
 }
 
 /// Runs an init container until it succeeds. Returns whether it has.
@@ -319,13 +358,15 @@ fn plan_once(
     latest: Option<&ObservedContainer>,
     plan: &mut PodSyncPlan,
 ) -> bool {
-    match latest.map(|latest| (latest.state, latest.exit_code)) {
-        Some((RuntimeContainerState::Exited, 0)) => return !reset::is_triggered(container, 0),
-        Some((RuntimeContainerState::Running, _)) => {}
-        _ if should_start(view.pod, ContainerType::Init, container, latest) => {
-            plan_start(view, sandbox, ContainerType::Init, container, latest, plan);
-        }
-        _ => {}
+    if let Some(latest) = latest
+        && latest.state == RuntimeContainerState::Exited
+        && latest.exit_code == 0
+    {
+        return !reset::is_triggered(container, latest.exit_code);
+    }
+
+    if should_start(view.pod, ContainerType::Init, container, latest) {
+        plan_start(view, sandbox, ContainerType::Init, container, latest, plan);
     }
 
     false
@@ -343,28 +384,22 @@ fn plan_running(
     let subject = format!("{} {}", title(role), container.name);
 
     // A sidecar restarts in any case, so that its message does not say it.
-    let suffix = |restarts: bool| {
-        if restarts && role == ContainerType::Main {
-            ", will be restarted"
-        } else {
-            ""
-        }
+    let restart_note = if role == ContainerType::Main {
+        ", will be restarted"
+    } else {
+        ""
     };
 
     if running.is_outdated(container) {
-        let message = format!("{subject} definition changed{}", suffix(true));
-
-        plan.actions.push(PodAction::Kill(vec![ContainerToKill::new(
-            running,
-            message,
-            KillReason::Normal,
-        )]));
+        let message = format!("{subject} definition changed{restart_note}");
+        plan.actions.push(kill_one(running, message, KillReason::Normal));
 
         // Planned together, because the new container starts even if the policy is Never.
-        return plan.actions.push(start(view, sandbox, role, container));
+        plan.actions.push(start(view, sandbox, role, container));
+        return;
     }
 
-    let Some(probe) = view.memory.unhealthy.get(&running.id).copied() else {
+    let Some(probe) = view.worker_state.unhealthy.get(&running.id).copied() else {
         return;
     };
 
@@ -374,19 +409,24 @@ fn plan_running(
     };
 
     let policy = spec::restart_policy(view.pod, container);
-    let message = format!("{subject} failed {which} probe{}", suffix(policy != "Never"));
+    let mut message = format!("{subject} failed {which} probe");
 
-    plan.actions.push(PodAction::Kill(vec![ContainerToKill::new(
-        running,
-        message,
-        KillReason::Probe(probe),
-    )]));
+    if policy != "Never" {
+        message.push_str(restart_note);
+    }
+
+    plan.actions
+        .push(kill_one(running, message, KillReason::Probe(probe)));
 
     // A container that answers the stop signal with the exit code 0 has not succeeded. With the other policies, the restart is
     // planned when the container has ended.
     if policy == "OnFailure" {
         plan.actions.push(start(view, sandbox, role, container));
     }
+}
+
+fn kill_one(container: &ObservedContainer, message: String, reason: KillReason) -> PodAction {
+    PodAction::Kill(vec![ContainerToKill::new(container, message, reason)])
 }
 
 /// The name of a role in events.
@@ -405,17 +445,15 @@ fn plan_start(
     latest: Option<&ObservedContainer>,
     plan: &mut PodSyncPlan,
 ) {
-    if view.memory.starting.contains(&container.name) {
+    if view.worker_state.starting.contains(&container.name) {
         return;
     }
 
-    if let Some(retry_at) = view
-        .memory
-        .retry_at
-        .get(&container.name)
-        .filter(|at| view.now < **at)
+    if let Some(&retry_at) = view.worker_state.retry_at.get(&container.name)
+        && view.now < retry_at
     {
-        return plan.wake(*retry_at);
+        plan.wake(retry_at);
+        return;
     }
 
     let exited = view
@@ -425,24 +463,24 @@ fn plan_start(
         .find(|other| other.name == container.name && other.state == RuntimeContainerState::Exited);
 
     // The failures of another image say nothing about this one.
-    if let Some(exited) = exited.filter(|exited| !exited.is_outdated(container))
+    if let Some(exited) = exited
+        && !exited.is_outdated(container)
         && back_off(view, exited).is_some()
     {
-        return hold_back(view, exited, plan);
+        hold_back(view, exited, plan);
+        return;
     }
 
-    if let Some(lost) = latest.filter(|latest| latest.state == RuntimeContainerState::Unknown) {
+    if let Some(lost) = latest
+        && lost.state == RuntimeContainerState::Unknown
+    {
         // It may still run, and two containers of one name must not run at the same time.
         let message = format!(
             "{} is in \"unknown\" state, try killing it before restart",
             title(role)
         );
 
-        plan.actions.push(PodAction::Kill(vec![ContainerToKill::new(
-            lost,
-            message,
-            KillReason::Normal,
-        )]));
+        plan.actions.push(kill_one(lost, message, KillReason::Normal));
     }
 
     plan.actions.push(start(view, sandbox, role, container));
@@ -468,9 +506,14 @@ fn start(
 /// Returns the back-off of an exited container and its end, if the container has to wait for it.
 fn back_off(view: &PodSyncView<'_>, exited: &ObservedContainer) -> Option<(Timestamp, RetryBackoff)> {
     // The back-off that a reset records when it begins is meant for the next one.
-    let backoff = view.memory.restarts.get(&exited.name).copied();
-    let backoff = backoff.filter(|_| !view.memory.resets.contains(&exited.id));
-    RetryBackoff::until(backoff, exited.ended(), view.now).zip(backoff)
+    if view.worker_state.resets.contains(&exited.id) {
+        return None;
+    }
+
+    let backoff = *view.worker_state.restarts.get(&exited.name)?;
+    let until = RetryBackoff::until(Some(backoff), exited.ended(), view.now)?;
+
+    Some((until, backoff))
 }
 
 /// Reports that an exited container waits for its back-off.
@@ -490,8 +533,7 @@ fn hold_back(view: &PodSyncView<'_>, exited: &ObservedContainer, plan: &mut PodS
     plan.wake(until);
 }
 
-/// Removes old containers and sandboxes. Of each container, the newest is kept, and the one before for `logs
-/// --previous` and lastState.
+/// Removes the containers beyond [`CONTAINERS_KEPT`], and the old sandboxes that then have none.
 fn remove_surplus(observed: &RuntimePod) -> Vec<PodAction> {
     let newest_sandbox = observed.sandboxes.first().map(|sandbox| sandbox.id.as_str());
     let mut counts = std::collections::BTreeMap::<&str, u32>::new();
@@ -502,7 +544,7 @@ fn remove_surplus(observed: &RuntimePod) -> Vec<PodAction> {
         let count = counts.entry(&container.name).or_default();
         *count += 1;
 
-        if *count > 2 && !container.is_running() {
+        if *count > CONTAINERS_KEPT && !container.is_running() {
             actions.push(PodAction::Remove {
                 id: container.id.clone(),
             });
@@ -511,15 +553,14 @@ fn remove_surplus(observed: &RuntimePod) -> Vec<PodAction> {
         }
     }
 
-    let surplus = observed.sandboxes.iter().filter(|sandbox| {
-        !sandbox.ready
-            && Some(sandbox.id.as_str()) != newest_sandbox
-            && !kept_sandboxes.contains(sandbox.id.as_str())
-    });
+    for sandbox in &observed.sandboxes {
+        let id = sandbox.id.as_str();
+        let is_needed = sandbox.ready || newest_sandbox == Some(id) || kept_sandboxes.contains(id);
 
-    actions.extend(surplus.map(|sandbox| PodAction::RemoveSandbox {
-        id: sandbox.id.clone(),
-    }));
+        if !is_needed {
+            actions.push(PodAction::RemoveSandbox { id: id.to_owned() });
+        }
+    }
 
     actions
 }
@@ -530,9 +571,9 @@ fn plan_stop(view: &PodSyncView<'_>) -> PodSyncPlan {
     }
 
     // A sandbox can become ready after the tear down if its creation was in progress.
-    let late = view.observed.sandboxes.iter().any(|sandbox| sandbox.ready);
+    let has_ready_sandbox = view.observed.sandboxes.iter().any(|sandbox| sandbox.ready);
 
-    if !view.memory.torn_down || late {
+    if !view.worker_state.torn_down || has_ready_sandbox {
         let steps = stop_sandboxes(view.observed).chain([PodAction::TearDown]);
 
         return PodSyncPlan {
@@ -548,43 +589,35 @@ fn plan_stop(view: &PodSyncView<'_>) -> PodSyncPlan {
 }
 
 fn plan_forget(view: &PodSyncView<'_>) -> PodSyncPlan {
-    let stop = plan_stop(view);
+    let mut plan = plan_stop(view);
 
-    if !stop.stopped {
-        return stop;
+    if !plan.stopped {
+        return plan;
     }
 
-    let sandboxes = view.observed.sandboxes.iter().map(|sandbox| &sandbox.id);
+    let sandboxes = &view.observed.sandboxes;
 
-    let mut actions: Vec<PodAction> = sandboxes
-        .map(|id| PodAction::RemoveSandbox { id: id.clone() })
-        .collect();
-
-    let is_orphan = |container: &&ObservedContainer| {
-        view.observed
-            .sandboxes
-            .iter()
-            .all(|sandbox| sandbox.id != container.sandbox)
-    };
-
-    let orphans = view.observed.containers.iter().filter(is_orphan);
-
-    actions.extend(orphans.map(|container| PodAction::Remove {
-        id: container.id.clone(),
-    }));
-
-    if actions.is_empty() {
-        return PodSyncPlan {
-            actions: vec![PodAction::RemoveDirectories],
-            stopped: true,
-            forgotten: true,
-            ..PodSyncPlan::default()
-        };
+    for sandbox in sandboxes {
+        plan.actions.push(PodAction::RemoveSandbox {
+            id: sandbox.id.clone(),
+        });
     }
 
-    PodSyncPlan {
-        actions,
-        stopped: true,
-        ..PodSyncPlan::default()
+    // The removal of a sandbox includes its containers.
+    for container in &view.observed.containers {
+        let has_sandbox = sandboxes.iter().any(|sandbox| sandbox.id == container.sandbox);
+
+        if !has_sandbox {
+            plan.actions.push(PodAction::Remove {
+                id: container.id.clone(),
+            });
+        }
     }
+
+    if plan.actions.is_empty() {
+        plan.actions.push(PodAction::RemoveDirectories);
+        plan.forgotten = true;
+    }
+
+    plan
 }

@@ -1,4 +1,4 @@
-//! A round: the execution of one plan for one pod. The actions read its inputs and send their results to the worker.
+//! A sync: the execution of one plan for one pod. The actions read its inputs and send their results to the worker.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +20,7 @@ use crate::node;
 /// Pause after a failed start; upstream's pause after a failed sync.
 pub const START_RETRY: SignedDuration = SignedDuration::from_secs(10);
 
-/// A change of the worker's memory, sent while actions are executed.
+/// A change of the worker's state, sent while actions are executed.
 #[derive(Debug)]
 pub enum WorkerUpdate {
     /// Result of setting up the volumes.
@@ -54,37 +54,46 @@ pub enum WorkerUpdate {
 }
 
 impl WorkerUpdate {
-    /// Applies the change.
-    pub fn apply(self, memory: &mut WorkerState) {
+    /// Only the worker calls this, so its state needs no lock.
+    pub fn apply(self, worker_state: &mut WorkerState) {
         fn put<T>(map: &mut std::collections::BTreeMap<String, T>, key: String, value: Option<T>) {
             match value {
-                Some(value) => map.insert(key, value),
-                None => map.remove(&key),
-            };
+                Some(value) => {
+                    map.insert(key, value);
+                }
+                None => {
+                    map.remove(&key);
+                }
+            }
         }
 
         match self {
-            WorkerUpdate::Volumes(volumes) => memory.volumes = volumes,
-            WorkerUpdate::SandboxRetry(at) => memory.sandbox_retry_at = at,
-            WorkerUpdate::Waiting(name, waiting) => put(&mut memory.waiting, name, waiting),
-            WorkerUpdate::Retry(name, at) => put(&mut memory.retry_at, name, at),
-            WorkerUpdate::Pull(image, pull) => put(&mut memory.pulls, image, pull),
-            WorkerUpdate::InHook(id, true) => drop(memory.in_hook.insert(id)),
-            WorkerUpdate::InHook(id, false) => drop(memory.in_hook.remove(&id)),
+            WorkerUpdate::Volumes(volumes) => worker_state.volumes = volumes,
+            WorkerUpdate::SandboxRetry(at) => worker_state.sandbox_retry_at = at,
+            WorkerUpdate::Waiting(name, waiting) => put(&mut worker_state.waiting, name, waiting),
+            WorkerUpdate::Retry(name, at) => put(&mut worker_state.retry_at, name, at),
+            WorkerUpdate::Pull(image, pull) => put(&mut worker_state.pulls, image, pull),
+            WorkerUpdate::InHook(id, is_in_hook) => {
+                if is_in_hook {
+                    worker_state.in_hook.insert(id);
+                } else {
+                    worker_state.in_hook.remove(&id);
+                }
+            }
             WorkerUpdate::Stopping(id) => {
-                memory.stopping.entry(id).or_insert_with(Timestamp::now);
+                worker_state.stopping.entry(id).or_insert_with(Timestamp::now);
             }
             WorkerUpdate::Sized(id, amounts) => {
-                memory.sizes.insert(id, amounts);
+                worker_state.sizes.insert(id, amounts);
             }
-            WorkerUpdate::PodSized(totals) => memory.pod_size = Some(totals),
-            WorkerUpdate::ResizeFailed(error) => memory.resize_error = error,
+            WorkerUpdate::PodSized(totals) => worker_state.pod_size = Some(totals),
+            WorkerUpdate::ResizeFailed(error) => worker_state.resize_error = error,
             WorkerUpdate::Replaced(id) => {
-                memory.replaced.insert(id);
+                worker_state.replaced.insert(id);
             }
-            WorkerUpdate::Misplaced => memory.is_misplaced = true,
-            WorkerUpdate::AttachLimit(why) => memory.attach_limit = Some(why),
-            WorkerUpdate::TornDown => memory.torn_down = true,
+            WorkerUpdate::Misplaced => worker_state.is_misplaced = true,
+            WorkerUpdate::AttachLimit(why) => worker_state.attach_limit = Some(why),
+            WorkerUpdate::TornDown => worker_state.torn_down = true,
         }
     }
 }
@@ -96,42 +105,49 @@ pub struct ActionFailed;
 /// The inputs of the actions of one plan.
 #[derive(Clone)]
 pub struct PodSync {
-    pub shared: Arc<AgentContext>,
+    pub context: Arc<AgentContext>,
     pub pod: Arc<Pod>,
     /// The observation that the plan is based on.
     pub observed: Arc<RuntimePod>,
-    /// The memory that the plan is based on.
-    pub memory: Arc<WorkerState>,
-    /// Receives changes of the memory.
+    /// The worker's state that the plan is based on.
+    pub worker_state: Arc<WorkerState>,
+    /// Receives changes of the state.
     pub updates: mpsc::UnboundedSender<WorkerUpdate>,
-    /// Cancelled when the plan is obsolete. The round then stops waiting, but requests to the runtime that change its
+    /// Cancelled when the plan is obsolete. The sync then stops waiting, but requests to the runtime that change its
     /// state are finished.
     pub cancelled: CancellationToken,
 }
 
 impl PodSync {
-    /// Sends a change of the memory to the worker.
+    /// Sends a change of the state to the worker.
     pub fn send(&self, update: WorkerUpdate) {
-        // Fails only if the worker has ended and no longer needs its memory.
+        // Fails only if the worker has ended and no longer needs its state.
         let _ = self.updates.send(update);
     }
 
     /// Returns the pod's resolver configuration.
     pub fn dns(&self) -> dns::PodDns {
-        let options = &self.shared.options;
-        let node = node::resolver::read(&options.resolv_conf);
-        dns::dns(&self.pod, &node, &options.cluster_dns, &options.cluster_domain)
+        let options = &self.context.options;
+        let node_resolver = node::resolver::read(&options.resolv_conf);
+
+        dns::dns(
+            &self.pod,
+            &node_resolver,
+            &options.cluster_dns,
+            &options.cluster_domain,
+        )
     }
 
     /// Returns the path of the link under which log collectors find a container's log.
     pub fn log_link(&self, name: &str, id: &str) -> Option<std::path::PathBuf> {
-        let dir = self.shared.options.log_links_dir.as_ref()?;
+        let dir = self.context.options.log_links_dir.as_ref()?;
         let pod = spec::name(&self.pod);
         let namespace = spec::namespace(&self.pod);
+
         Some(dir.join(format!("{pod}_{namespace}_{name}-{id}.log")))
     }
 
-    /// Returns `None` if the round is cancelled before `work` ends.
+    /// Returns `None` if the sync is cancelled before `work` ends.
     pub async fn unless_cancelled<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         tokio::select! {
             result = work => Some(result),

@@ -11,13 +11,13 @@ use crate::model::waiting::ContainerWaiting;
 use crate::pause::probe;
 
 /// Returns an image that a container needs. If that fails, the worker learns the reason and the time of the next attempt.
-pub async fn ensure(round: &PodSync, container: &Container, wanted: RequiredImage<'_>) -> Option<Image> {
+pub async fn ensure(pod_sync: &PodSync, container: &Container, wanted: RequiredImage<'_>) -> Option<Image> {
     let name = wanted.image.to_owned();
-    let known = round.memory.pulls.get(&name).cloned();
+    let known = pod_sync.worker_state.pulls.get(&name).cloned();
 
     let ensure = async {
         if wanted.image == probe::IMAGE
-            && let Err(message) = probe::provide(round.shared.runtime.as_ref()).await
+            && let Err(message) = probe::provide(pod_sync.context.runtime.as_ref()).await
         {
             let waiting = ContainerWaiting {
                 reason: probe::IMPORT_FAILED.to_owned(),
@@ -31,12 +31,16 @@ pub async fn ensure(round: &PodSync, container: &Container, wanted: RequiredImag
             };
         }
 
-        round.shared.images.ensure(wanted, known, Timestamp::now()).await
+        pod_sync
+            .context
+            .images
+            .ensure(wanted, known, Timestamp::now())
+            .await
     };
 
-    match round.unless_cancelled(ensure).await? {
+    match pod_sync.unless_cancelled(ensure).await? {
         ImageAvailability::Present(image) => {
-            round.send(WorkerUpdate::Pull(name, None));
+            pod_sync.send(WorkerUpdate::Pull(name, None));
             Some(*image)
         }
         ImageAvailability::Absent {
@@ -46,15 +50,18 @@ pub async fn ensure(round: &PodSync, container: &Container, wanted: RequiredImag
         } => {
             let event = format!("Error: {}", waiting.reason);
 
-            round
-                .shared
-                .recorder
-                .container(&round.pod, &container.name, EventType::Warning, "Failed", event);
+            pod_sync.context.recorder.container(
+                &pod_sync.pod,
+                &container.name,
+                EventType::Warning,
+                "Failed",
+                event,
+            );
 
             let retry_at = retry_at.unwrap_or_else(|| Timestamp::now() + START_RETRY);
-            round.send(WorkerUpdate::Pull(name, pull));
-            round.send(WorkerUpdate::Waiting(container.name.clone(), Some(waiting)));
-            round.send(WorkerUpdate::Retry(container.name.clone(), Some(retry_at)));
+            pod_sync.send(WorkerUpdate::Pull(name, pull));
+            pod_sync.send(WorkerUpdate::Waiting(container.name.clone(), Some(waiting)));
+            pod_sync.send(WorkerUpdate::Retry(container.name.clone(), Some(retry_at)));
             None
         }
     }

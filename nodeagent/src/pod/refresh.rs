@@ -34,18 +34,18 @@ pub struct VolumeRefresher {
 
 #[derive(Clone)]
 struct RefreshTask {
-    shared: Arc<AgentContext>,
+    context: Arc<AgentContext>,
     desired: watch::Receiver<DesiredPod>,
     /// Notified when a ConfigMap or a Secret of the pod has changed.
     changed: Arc<Notify>,
 }
 
 impl VolumeRefresher {
-    pub fn new(shared: &Arc<AgentContext>, desired: &watch::Receiver<DesiredPod>) -> Self {
-        let changed = shared.objects.register(spec::uid(&desired.borrow().pod));
+    pub fn new(context: &Arc<AgentContext>, desired: &watch::Receiver<DesiredPod>) -> Self {
+        let changed = context.objects.register(spec::uid(&desired.borrow().pod));
 
         let task = RefreshTask {
-            shared: Arc::clone(shared),
+            context: Arc::clone(context),
             desired: desired.clone(),
             changed,
         };
@@ -76,7 +76,7 @@ impl VolumeRefresher {
 
 impl Drop for VolumeRefresher {
     fn drop(&mut self) {
-        self.task.shared.objects.forget(spec::uid(&self.task.pod()));
+        self.task.context.objects.forget(spec::uid(&self.task.pod()));
     }
 }
 
@@ -103,7 +103,7 @@ impl RefreshTask {
 
             // A failure is repeated with the next change or period. Each one is an event.
             let token_at = self
-                .shared
+                .context
                 .objects
                 .token_refresh_at(spec::uid(&pod))
                 .filter(|_| is_complete);
@@ -122,13 +122,13 @@ impl RefreshTask {
 
     /// Returns whether no volume has failed. The old content remains if a source cannot be read.
     async fn update(&self, pod: &Pod, scope: VolumeUpdateScope, stop: &CancellationToken) -> bool {
-        let pod_dir = self.shared.options.pod_dir(spec::uid(pod));
+        let pod_dir = self.context.options.pod_dir(spec::uid(pod));
 
         // A volume cannot select the addresses of its pod.
-        let downward_values = self.shared.downward_values(pod, &[]);
+        let downward_values = self.context.downward_values(pod, &[]);
 
         let context = volumes::VolumeSetupContext {
-            shared: &self.shared,
+            shared: &self.context,
             pod_dir: &pod_dir,
             downward_values: &downward_values,
             now: Timestamp::now(),
@@ -138,7 +138,7 @@ impl RefreshTask {
             return true;
         };
 
-        self.shared
+        self.context
             .recorder
             .pod(pod, EventType::Warning, "FailedMount", failure.to_string());
 
@@ -147,7 +147,7 @@ impl RefreshTask {
 
     /// Reads what the next start of a container needs. After a restart of the agent, no start has read it yet.
     async fn read_ahead(&self, pod: &Pod) {
-        let objects = &self.shared.objects;
+        let objects = &self.context.objects;
         let owner = (spec::uid(pod), spec::namespace(pod));
 
         let all: Vec<_> = spec::containers(pod)

@@ -21,6 +21,10 @@ const RETRY: Duration = Duration::from_secs(2);
 /// Pause before the same difference is corrected again, so that two clients do not overwrite each other at full speed.
 const REPEAT: Duration = Duration::from_millis(250);
 
+const NOT_FOUND: u16 = 404;
+const CONFLICT: u16 = 409;
+const TOO_MANY_REQUESTS: u16 = 429;
+
 /// The desired state of the pod's object.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct PodStatusReport {
@@ -39,11 +43,14 @@ pub struct PodStatusReport {
 impl PodStatusReport {
     /// Whether this report has the same difference as an earlier one.
     fn repeats(&self, earlier: &PodStatusReport) -> bool {
-        (&self.status, &self.stored, self.delete) == (&earlier.status, &earlier.stored, earlier.delete)
-            && self
-                .status
-                .as_ref()
-                .is_some_and(|status| patch(&self.stored, status).is_some())
+        let Some(status) = &self.status else {
+            return false;
+        };
+
+        let is_same =
+            self.status == earlier.status && self.stored == earlier.stored && self.delete == earlier.delete;
+
+        is_same && patch(&self.stored, status).is_some()
     }
 }
 
@@ -71,17 +78,15 @@ pub async fn run(client: Client, pod: std::sync::Arc<Pod>, mut reports: watch::R
                 }
             }
             Err(error) => {
-                if is_refused(&error) && !std::mem::replace(&mut has_warned, true) {
+                if is_refused(&error) && !has_warned {
+                    has_warned = true;
                     tracing::warn!(pod = spec::full_name(&pod), %error, "the API server refused the status of a pod, retrying");
                 } else {
                     tracing::debug!(pod = spec::full_name(&pod), %error, "failed to update pod status, retrying");
                 }
 
                 // A newer report that arrives during the pause is sent next.
-                if tokio::time::timeout(RETRY, reports.changed())
-                    .await
-                    .is_ok_and(|changed| changed.is_err())
-                {
+                if let Ok(Err(_closed)) = tokio::time::timeout(RETRY, reports.changed()).await {
                     return;
                 }
             }
@@ -112,7 +117,8 @@ async fn send(client: &Client, pod: &Pod, report: &PodStatusReport) -> Result<Se
                 let pod = spec::full_name(pod);
                 tracing::warn!(pod, %error, "the API server refused the status of a pod that is deleted now");
             }
-            other => drop(other?),
+            Err(error) => return Err(error),
+            Ok(_) => {}
         }
     }
 
@@ -130,22 +136,27 @@ async fn send(client: &Client, pod: &Pod, report: &PodStatusReport) -> Result<Se
         .delete(&resource, spec::namespace(pod), spec::name(pod), &options)
         .await;
 
-    if is_deleted(&result) {
-        return Ok(SendOutcome::Deleted);
+    match result {
+        Err(error) if !is_gone(&error) => Err(error),
+        _ => Ok(SendOutcome::Deleted),
     }
-
-    result?;
-    Ok(SendOutcome::Deleted)
 }
 
 /// Whether the same request would be refused again.
 fn is_refused(error: &kube::Error) -> bool {
-    matches!(error, kube::Error::Api(status) if (400..500).contains(&status.code) && ![409, 429].contains(&status.code))
+    let kube::Error::Api(status) = error else {
+        return false;
+    };
+
+    let is_client_error = (400..500).contains(&status.code);
+    let is_temporary = matches!(status.code, CONFLICT | TOO_MANY_REQUESTS);
+
+    is_client_error && !is_temporary
 }
 
 /// Whether the object no longer exists. Another object with the same name counts as well.
-fn is_deleted<T>(result: &Result<T, kube::Error>) -> bool {
-    matches!(result, Err(kube::Error::Api(status)) if status.code == 404 || status.code == 409)
+fn is_gone(error: &kube::Error) -> bool {
+    matches!(error, kube::Error::Api(status) if matches!(status.code, NOT_FOUND | CONFLICT))
 }
 
 /// Returns the strategic merge patch that turns `stored` into `wanted`; `None` if they are equal. It does not contain
@@ -165,7 +176,7 @@ pub fn patch(stored: &PodStatus, wanted: &PodStatus) -> Option<Value> {
 
         match key.as_str() {
             "conditions" => {
-                let changed = changed_items(before, value);
+                let changed = changed_conditions(before, value);
 
                 if !changed.is_empty() {
                     patch.insert(key.clone(), Value::Array(changed));
@@ -194,58 +205,71 @@ pub fn patch(stored: &PodStatus, wanted: &PodStatus) -> Option<Value> {
         }
     }
 
-    (!patch.is_empty()).then_some(Value::Object(patch))
+    if patch.is_empty() {
+        return None;
+    }
+
+    Some(Value::Object(patch))
 }
 
-/// Returns the changed conditions.
-fn changed_items(before: Option<&Value>, after: &Value) -> Vec<Value> {
-    let old = before
-        .and_then(Value::as_array)
-        .map(Vec::as_slice)
-        .unwrap_or_default();
+/// Returns the changed conditions, and deletions of those of a resize that has ended.
+fn changed_conditions(before: Option<&Value>, after: &Value) -> Vec<Value> {
+    let old = items(before);
+    let new = items(Some(after));
+    let mut changes = Vec::new();
 
-    let new = after.as_array().map(Vec::as_slice).unwrap_or_default();
-    let changed = new.iter().filter(|item| !old.contains(item));
+    for condition in new {
+        if old.contains(condition) {
+            continue;
+        }
 
-    let is_obsolete = |old: &&Value| {
-        resize::CONDITIONS.iter().any(|kind| old["type"] == *kind)
-            && new.iter().all(|item| item["type"] != old["type"])
-    };
+        let mut change = condition.clone();
+        let previous = old.iter().find(|other| other["type"] == condition["type"]);
 
-    let gone = old
-        .iter()
-        .filter(is_obsolete)
-        .map(|old| json!({ "type": old["type"], "$patch": "delete" }));
+        // A merge keeps missing fields, so an obsolete reason has to be removed explicitly.
+        for key in ["reason", "message"] {
+            let was_set = previous.is_some_and(|previous| previous.get(key).is_some());
 
-    changed
-        .map(|item| {
-            let mut item = item.clone();
-            let before = old.iter().find(|other| other["type"] == item["type"]);
-
-            // A merge keeps missing fields, so an obsolete reason has to be removed explicitly.
-            for key in ["reason", "message"] {
-                if before.is_some_and(|before| before.get(key).is_some()) && item.get(key).is_none() {
-                    item[key] = Value::Null;
-                }
+            if was_set && change.get(key).is_none() {
+                change[key] = Value::Null;
             }
+        }
 
-            item
-        })
-        .chain(gone)
-        .collect()
+        changes.push(change);
+    }
+
+    for condition in old {
+        let is_of_resize = resize::CONDITIONS.iter().any(|kind| condition["type"] == *kind);
+        let remains = new.iter().any(|other| other["type"] == condition["type"]);
+
+        if is_of_resize && !remains {
+            changes.push(json!({ "type": condition["type"], "$patch": "delete" }));
+        }
+    }
+
+    changes
 }
 
 /// Returns the new addresses, and deletions of the old ones. The API server merges the list by address.
 fn replaced_ips(before: Option<&Value>, after: &Value) -> Value {
-    let old = before
-        .and_then(Value::as_array)
-        .map(Vec::as_slice)
-        .unwrap_or_default();
+    let new = items(Some(after));
+    let mut changes = new.to_vec();
 
-    let new = after.as_array().map(Vec::as_slice).unwrap_or_default();
-    let stale = old.iter().filter(|item| !new.contains(item));
-    let stale = stale.map(|item| json!({ "ip": item["ip"], "$patch": "delete" }));
-    Value::Array(new.iter().cloned().chain(stale).collect())
+    for address in items(before) {
+        if !new.contains(address) {
+            changes.push(json!({ "ip": address["ip"], "$patch": "delete" }));
+        }
+    }
+
+    Value::Array(changes)
+}
+
+/// A missing list counts as an empty one.
+fn items(list: Option<&Value>) -> &[Value] {
+    match list.and_then(Value::as_array) {
+        Some(items) => items.as_slice(),
+        None => &[],
+    }
 }
 
 #[cfg(test)]

@@ -102,13 +102,13 @@ pub fn actions(pod: &Pod, observed: &RuntimePod) -> Vec<PodAction> {
 
 /// Whether containers are about to be removed, or were removed since the status `old`. The exit of a sidecar begins no
 /// reset after the work of the pod is done, because the node then stops the sidecars itself.
-pub fn is_in_progress(pod: &Pod, observed: &RuntimePod, memory: &WorkerState, old: &PodStatus) -> bool {
+pub fn is_in_progress(pod: &Pod, observed: &RuntimePod, worker_state: &WorkerState, old: &PodStatus) -> bool {
     let reported = || {
         let mut conditions = old.conditions.iter().flatten();
         conditions.any(|condition| condition.type_ == CONDITION && condition.status == "True")
     };
 
-    let begins = || !sources(pod, observed).is_empty() && !has_finished(pod, observed, memory);
+    let begins = || !sources(pod, observed).is_empty() && !has_finished(pod, observed, worker_state);
     is_possible(pod) && (reported() || begins())
 }
 

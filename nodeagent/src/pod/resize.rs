@@ -41,11 +41,11 @@ fn running<'a>(
 pub fn plan(
     pod: &Pod,
     observed: &RuntimePod,
-    memory: &WorkerState,
+    worker_state: &WorkerState,
     now: Timestamp,
 ) -> (Vec<PodAction>, Option<Timestamp>) {
     let restarts = running(pod, observed).filter(|(container, running, wanted)| {
-        let applied = memory.sizes.get(&running.id);
+        let applied = worker_state.sizes.get(&running.id);
         applied.is_some_and(|applied| needs_restart(container, applied, wanted))
     });
 
@@ -60,11 +60,11 @@ pub fn plan(
         return (vec![PodAction::Replace(kills)], None);
     }
 
-    if !is_in_progress(pod, observed, memory) {
+    if !is_in_progress(pod, observed, worker_state) {
         return (Vec::new(), None);
     }
 
-    match &memory.resize_error {
+    match &worker_state.resize_error {
         Some((_, retry_at)) if now < *retry_at => (Vec::new(), Some(*retry_at)),
         _ => (vec![PodAction::Resize], None),
     }
@@ -87,33 +87,42 @@ fn needs_restart(container: &Spec, applied: &ContainerAmounts, wanted: &Containe
 }
 
 /// Whether a running container or the pod's cgroup does not have its allocated resources yet.
-fn is_in_progress(pod: &Pod, observed: &RuntimePod, memory: &WorkerState) -> bool {
-    let differs =
-        |id: &str, wanted: &ContainerAmounts| memory.sizes.get(id).is_some_and(|applied| applied != wanted);
+fn is_in_progress(pod: &Pod, observed: &RuntimePod, worker_state: &WorkerState) -> bool {
+    let differs = |id: &str, wanted: &ContainerAmounts| {
+        worker_state
+            .sizes
+            .get(id)
+            .is_some_and(|applied| applied != wanted)
+    };
 
-    memory.pod_size.is_some_and(|size| size != resources::totals(pod))
+    worker_state
+        .pod_size
+        .is_some_and(|size| size != resources::totals(pod))
         || running(pod, observed).any(|(_, running, wanted)| differs(&running.id, &wanted))
 }
 
 /// Resizes the running containers and the pod's cgroup.
-pub async fn run(round: &PodSync) {
+pub async fn run(pod_sync: &PodSync) {
     let record = |severity, reason: &str, what: &str, error: Option<&str>| {
-        let message = format!("{what}: {}", summary(&round.pod, error));
-        round.shared.recorder.pod(&round.pod, severity, reason, message);
+        let message = format!("{what}: {}", summary(&pod_sync.pod, error));
+        pod_sync
+            .context
+            .recorder
+            .pod(&pod_sync.pod, severity, reason, message);
     };
 
-    match apply(round).await {
+    match apply(pod_sync).await {
         Ok(()) => {
             // After a start of the agent, the limits are written again without a resize.
-            if round
-                .memory
+            if pod_sync
+                .worker_state
                 .pod_size
                 .is_some_and(|size| size != resources::PodTotals::default())
             {
                 record(EventType::Normal, "ResizeCompleted", "Pod resize completed", None);
             }
 
-            round.send(WorkerUpdate::ResizeFailed(None));
+            pod_sync.send(WorkerUpdate::ResizeFailed(None));
         }
         Err(message) => {
             record(
@@ -123,7 +132,7 @@ pub async fn run(round: &PodSync) {
                 Some(&message),
             );
 
-            round.send(WorkerUpdate::ResizeFailed(Some((
+            pod_sync.send(WorkerUpdate::ResizeFailed(Some((
                 message,
                 Timestamp::now() + RETRY,
             ))));
@@ -131,12 +140,12 @@ pub async fn run(round: &PodSync) {
     }
 }
 
-async fn apply(round: &PodSync) -> Result<(), String> {
-    let pod = &round.pod;
-    let cgroups = &round.shared.cgroups;
+async fn apply(pod_sync: &PodSync) -> Result<(), String> {
+    let pod = &pod_sync.pod;
+    let cgroups = &pod_sync.context.cgroups;
 
-    let outdated: Vec<_> = running(pod, &round.observed)
-        .filter(|(_, running, wanted)| round.memory.sizes.get(&running.id) != Some(wanted))
+    let outdated: Vec<_> = running(pod, &pod_sync.observed)
+        .filter(|(_, running, wanted)| pod_sync.worker_state.sizes.get(&running.id) != Some(wanted))
         .collect();
 
     // The kernel would kill processes to reach a limit below the current use.
@@ -164,18 +173,18 @@ async fn apply(round: &PodSync) -> Result<(), String> {
     for (container, running, wanted) in outdated {
         let limits = resources::container_resources(pod, container, cgroups.host());
 
-        let resized = round
-            .shared
+        let resized = pod_sync
+            .context
             .runtime
             .resize_container(running.id.clone(), limits)
             .await;
 
         resized.map_err(|error| format!("container {:?}: {}", container.name, error.message))?;
-        round.send(WorkerUpdate::Sized(running.id.clone(), wanted));
+        pod_sync.send(WorkerUpdate::Sized(running.id.clone(), wanted));
     }
 
     cgroups.set(pod).await.map_err(|error| error.to_string())?;
-    round.send(WorkerUpdate::PodSized(resources::totals(pod)));
+    pod_sync.send(WorkerUpdate::PodSized(resources::totals(pod)));
     Ok(())
 }
 
@@ -218,7 +227,7 @@ pub struct ResizeStatusInputs<'a> {
     /// The last reported status.
     pub old: &'a PodStatus,
     pub observed: &'a RuntimePod,
-    pub memory: &'a WorkerState,
+    pub worker_state: &'a WorkerState,
     /// The reason why the node has not accepted the resize.
     pub deferred: Option<&'a str>,
     pub now: Timestamp,
@@ -230,7 +239,7 @@ pub fn report(status: &mut PodStatus, progress: ResizeStatusInputs<'_>) {
         pod,
         old,
         observed,
-        memory,
+        worker_state,
         ..
     } = progress;
 
@@ -241,7 +250,7 @@ pub fn report(status: &mut PodStatus, progress: ResizeStatusInputs<'_>) {
 
     for status in lists.into_iter().flatten().flatten() {
         let outdated = running(pod, observed).any(|(container, running, wanted)| {
-            let applied = memory.sizes.get(&running.id);
+            let applied = worker_state.sizes.get(&running.id);
             container.name == status.name && applied.is_some_and(|applied| *applied != wanted)
         });
 
@@ -254,7 +263,9 @@ pub fn report(status: &mut PodStatus, progress: ResizeStatusInputs<'_>) {
 
     let total = resources::summary(pod);
     status.allocated_resources.clone_from(&total.requests);
-    let resized = memory.pod_size.is_none_or(|size| size == resources::totals(pod));
+    let resized = worker_state
+        .pod_size
+        .is_none_or(|size| size == resources::totals(pod));
     status.resources = old.resources.clone().filter(|_| !resized).or(Some(total));
     let ended = matches!(status.phase.as_deref(), Some("Succeeded" | "Failed"));
     let conditions = status.conditions.get_or_insert_default();
@@ -274,12 +285,15 @@ pub fn report(status: &mut PodStatus, progress: ResizeStatusInputs<'_>) {
     }
 
     // The first size after a start of the agent is unknown, which is no resize.
-    let known = memory
+    let known = worker_state
         .pod_size
         .is_none_or(|size| size != resources::PodTotals::default());
 
-    if known && is_in_progress(pod, observed, memory) {
-        let error = memory.resize_error.as_ref().map(|(message, _)| message.as_str());
+    if known && is_in_progress(pod, observed, worker_state) {
+        let error = worker_state
+            .resize_error
+            .as_ref()
+            .map(|(message, _)| message.as_str());
         conditions.push(condition(&progress, CONDITIONS[1], error.map(|_| "Error"), error));
     }
 }

@@ -46,25 +46,25 @@ fn observed() -> RuntimePod {
     }
 }
 
-/// The memory of a worker whose pod has 1 CPU.
-fn memory() -> WorkerState {
+/// The state of a worker whose pod has 1 CPU.
+fn worker_state() -> WorkerState {
     let pod = pod("1", "NotRequired");
     let container = &crate::model::spec::main_containers(&pod)[0];
 
-    let mut memory = WorkerState {
+    let mut worker_state = WorkerState {
         pod_size: Some(resources::totals(&pod)),
         ..WorkerState::default()
     };
 
-    memory
+    worker_state
         .sizes
         .insert("x".into(), resources::amounts(&pod, container.resources.as_ref()));
 
-    memory
+    worker_state
 }
 
-fn steps(pod: &Pod, memory: &WorkerState) -> (String, Option<i64>) {
-    let (actions, retry_at) = resize::plan(pod, &observed(), memory, Timestamp::UNIX_EPOCH);
+fn steps(pod: &Pod, worker_state: &WorkerState) -> (String, Option<i64>) {
+    let (actions, retry_at) = resize::plan(pod, &observed(), worker_state, Timestamp::UNIX_EPOCH);
 
     let text = actions.iter().map(|action| match action {
         PodAction::Resize => "resize".to_owned(),
@@ -81,19 +81,19 @@ fn steps(pod: &Pod, memory: &WorkerState) -> (String, Option<i64>) {
 #[test]
 fn containers_are_resized_as_their_policy_says() {
     assert_eq!(
-        steps(&pod("1000m", "NotRequired"), &memory()),
+        steps(&pod("1000m", "NotRequired"), &worker_state()),
         (String::new(), None)
     );
 
     assert_eq!(
-        steps(&pod("2", "NotRequired"), &memory()),
+        steps(&pod("2", "NotRequired"), &worker_state()),
         ("resize".into(), None)
     );
 
     let replaced = "replace x: Container c resize requires restart";
 
     assert_eq!(
-        steps(&pod("2", "RestartContainer"), &memory()),
+        steps(&pod("2", "RestartContainer"), &worker_state()),
         (replaced.into(), None)
     );
 
@@ -101,7 +101,7 @@ fn containers_are_resized_as_their_policy_says() {
 
     let failed = WorkerState {
         resize_error: Some(("no".into(), retry_at)),
-        ..memory()
+        ..worker_state()
     };
 
     assert_eq!(
@@ -111,7 +111,7 @@ fn containers_are_resized_as_their_policy_says() {
 }
 
 /// Returns the conditions and the CPU limit of the container in the status.
-fn status(pod: &Pod, memory: &WorkerState, deferred: Option<&str>) -> Value {
+fn status(pod: &Pod, worker_state: &WorkerState, deferred: Option<&str>) -> Value {
     let container = |cpu: &str| {
         json!({"name": "c", "containerID": "r://x", "image": "", "imageID": "", "ready": true, "restartCount": 0,
             "resources": {"limits": {"cpu": cpu}}})
@@ -131,7 +131,7 @@ fn status(pod: &Pod, memory: &WorkerState, deferred: Option<&str>) -> Value {
             pod,
             old: &old,
             observed: &observed(),
-            memory,
+            worker_state,
             deferred,
             now,
         },
@@ -155,13 +155,13 @@ fn the_status_shows_what_the_container_has() {
     let resized = pod("2", "NotRequired");
 
     assert_eq!(
-        status(&resized, &memory(), None),
+        status(&resized, &worker_state(), None),
         json!([[["PodResizeInProgress", null]], "1"])
     );
 
     let failed = WorkerState {
         resize_error: Some(("no".into(), Timestamp::UNIX_EPOCH)),
-        ..memory()
+        ..worker_state()
     };
 
     assert_eq!(
@@ -172,11 +172,11 @@ fn the_status_shows_what_the_container_has() {
     let same = pod("1", "NotRequired");
 
     assert_eq!(
-        status(&same, &memory(), Some("full")),
+        status(&same, &worker_state(), Some("full")),
         json!([[["PodResizePending", "Deferred"]], "2"])
     );
 
-    assert_eq!(status(&same, &memory(), None), json!([[], "2"]));
+    assert_eq!(status(&same, &worker_state(), None), json!([[], "2"]));
 }
 
 #[test]
@@ -185,10 +185,10 @@ fn a_running_init_container_is_resized() {
     let spec = pod.spec.as_mut().expect("a specification");
     spec.init_containers = Some(std::mem::take(&mut spec.containers));
 
-    let memory = WorkerState {
+    let worker_state = WorkerState {
         pod_size: Some(resources::totals(&pod)),
-        ..memory()
+        ..worker_state()
     };
 
-    assert_eq!(steps(&pod, &memory), ("resize".into(), None));
+    assert_eq!(steps(&pod, &worker_state), ("resize".into(), None));
 }

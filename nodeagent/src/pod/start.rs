@@ -50,25 +50,25 @@ impl StartFailure {
 }
 
 /// Waits for the NetworkPolicies of a new sandbox. Static pods have to start without the API.
-async fn pass_gate(round: &PodSync, sandbox_id: &str) -> Result<(), String> {
-    let Some(gate) = &round.shared.options.network_gate else {
+async fn pass_gate(pod_sync: &PodSync, sandbox_id: &str) -> Result<(), String> {
+    let Some(gate) = &pod_sync.context.options.network_gate else {
         return Ok(());
     };
 
-    let metadata = &round.pod.metadata;
+    let metadata = &pod_sync.pod.metadata;
 
     // The gate asks the API server. A sandbox with a container has passed it, so that a restart does not wait.
-    let has_passed = round
+    let has_passed = pod_sync
         .observed
         .containers
         .iter()
         .any(|container| container.sandbox == sandbox_id);
 
-    if has_passed || spec::host_network(&round.pod) || spec::is_static(&round.pod) {
+    if has_passed || spec::host_network(&pod_sync.pod) || spec::is_static(&pod_sync.pod) {
         return Ok(());
     }
 
-    let sandbox = round
+    let sandbox = pod_sync
         .observed
         .sandboxes
         .iter()
@@ -92,30 +92,30 @@ async fn pass_gate(round: &PodSync, sandbox_id: &str) -> Result<(), String> {
 
 /// Starts a container. After a failure, the worker learns the reason and the time of the next attempt.
 pub async fn start(
-    round: &PodSync,
+    pod_sync: &PodSync,
     sandbox_id: String,
     name: &str,
     role: ContainerType,
     attempt: Option<u32>,
 ) {
-    let Some((_, container)) = spec::container(&round.pod, name) else {
+    let Some((_, container)) = spec::container(&pod_sync.pod, name) else {
         return;
     };
 
     let container = container.as_ref();
 
-    let Some(image) = ensure_image(round, container).await else {
+    let Some(image) = ensure_image(pod_sync, container).await else {
         return;
     };
 
-    let Some(volumes) = image_volumes::pull(round, container).await else {
+    let Some(volumes) = image_volumes::pull(pod_sync, container).await else {
         return;
     };
 
-    let attempt = attempt.unwrap_or_else(|| attempts_on_disk(round, name));
+    let attempt = attempt.unwrap_or_else(|| attempts_on_disk(pod_sync, name));
 
-    let result = match pass_gate(round, &sandbox_id).await {
-        Ok(()) => create(round, &sandbox_id, container, (&image, &volumes), attempt).await,
+    let result = match pass_gate(pod_sync, &sandbox_id).await {
+        Ok(()) => create(pod_sync, &sandbox_id, container, (&image, &volumes), attempt).await,
         Err(message) => Err(StartFailure {
             reason: "NetworkNotReady",
             message,
@@ -125,15 +125,15 @@ pub async fn start(
     let result = match result {
         Ok(id) => {
             // The runtime may have lost earlier containers, and a restart of all containers leaves their files.
-            let runs = round
+            let runs = pod_sync
                 .observed
                 .containers
                 .iter()
                 .filter(|other| other.name == name);
 
             let existing: Vec<u32> = runs.map(|run| run.attempt).collect();
-            cleanup::remove_runs(&round.shared.options, &round.pod, name, attempt, &existing);
-            let size = resources::amounts(&round.pod, container.resources.as_ref());
+            cleanup::remove_runs(&pod_sync.context.options, &pod_sync.pod, name, attempt, &existing);
+            let size = resources::amounts(&pod_sync.pod, container.resources.as_ref());
 
             let has_hook = container
                 .lifecycle
@@ -141,14 +141,14 @@ pub async fn start(
                 .is_some_and(|hooks| hooks.post_start.is_some());
 
             if has_hook {
-                round.send(WorkerUpdate::InHook(id.clone(), true));
+                pod_sync.send(WorkerUpdate::InHook(id.clone(), true));
             }
 
-            round.send(WorkerUpdate::Sized(id.clone(), size));
-            let begun = begin(round, container, role, &id, attempt).await;
+            pod_sync.send(WorkerUpdate::Sized(id.clone(), size));
+            let begun = begin(pod_sync, container, role, &id, attempt).await;
 
-            if has_hook && !round.cancelled.is_cancelled() {
-                round.send(WorkerUpdate::InHook(id, false));
+            if has_hook && !pod_sync.cancelled.is_cancelled() {
+                pod_sync.send(WorkerUpdate::InHook(id, false));
             }
 
             begun
@@ -158,20 +158,24 @@ pub async fn start(
 
     match result {
         Ok(()) => {
-            round.send(WorkerUpdate::Waiting(name.to_owned(), None));
-            round.send(WorkerUpdate::Retry(name.to_owned(), None));
+            pod_sync.send(WorkerUpdate::Waiting(name.to_owned(), None));
+            pod_sync.send(WorkerUpdate::Retry(name.to_owned(), None));
         }
         Err(StartFailure { reason, message }) => {
-            round.shared.options.metrics.user_namespace(&round.pod, true);
+            pod_sync
+                .context
+                .options
+                .metrics
+                .user_namespace(&pod_sync.pod, true);
 
             let waiting = ContainerWaiting {
                 reason: reason.to_owned(),
                 message,
             };
 
-            round.send(WorkerUpdate::Waiting(name.to_owned(), Some(waiting)));
+            pod_sync.send(WorkerUpdate::Waiting(name.to_owned(), Some(waiting)));
 
-            round.send(WorkerUpdate::Retry(
+            pod_sync.send(WorkerUpdate::Retry(
                 name.to_owned(),
                 Some(Timestamp::now() + START_RETRY),
             ));
@@ -179,23 +183,23 @@ pub async fn start(
     }
 }
 
-async fn ensure_image(round: &PodSync, container: &Container) -> Option<Image> {
+async fn ensure_image(pod_sync: &PodSync, container: &Container) -> Option<Image> {
     let wanted = RequiredImage {
-        pod: &round.pod,
+        pod: &pod_sync.pod,
         container: Some(&container.name),
         image: container.image.as_deref().unwrap_or_default(),
         policy: container.image_pull_policy.as_deref(),
     };
 
-    pull::ensure(round, container, wanted).await
+    pull::ensure(pod_sync, container, wanted).await
 }
 
 /// Derives the number of earlier containers from their logs, because the runtime has none of them.
-fn attempts_on_disk(round: &PodSync, name: &str) -> u32 {
-    let pod = &round.pod;
+fn attempts_on_disk(pod_sync: &PodSync, name: &str) -> u32 {
+    let pod = &pod_sync.pod;
 
-    let dir = round
-        .shared
+    let dir = pod_sync
+        .context
         .options
         .pod_log_dir(spec::namespace(pod), spec::name(pod), spec::uid(pod))
         .join(name);
@@ -207,7 +211,7 @@ fn attempts_on_disk(round: &PodSync, name: &str) -> u32 {
 }
 
 async fn create(
-    round: &PodSync,
+    pod_sync: &PodSync,
     sandbox_id: &str,
     container: &Container,
     (image, volumes): (&Image, &image_volumes::PulledImages),
@@ -216,26 +220,29 @@ async fn create(
     let record = |failure: StartFailure| {
         let message = format!("Error: {}", failure.message);
 
-        round
-            .shared
-            .recorder
-            .container(&round.pod, &container.name, EventType::Warning, "Failed", message);
+        pod_sync.context.recorder.container(
+            &pod_sync.pod,
+            &container.name,
+            EventType::Warning,
+            "Failed",
+            message,
+        );
 
         failure
     };
 
-    let environment = environment(round, container)
+    let environment = environment(pod_sync, container)
         .await
         .map_err(StartFailure::new("CreateContainerConfigError"));
 
     let environment = environment.map_err(record)?;
-    let images = image_volumes::mount(round, volumes).await;
+    let images = image_volumes::mount(pod_sync, volumes).await;
 
     let images = images
         .map_err(StartFailure::new("CreateContainerError"))
         .map_err(record)?;
 
-    let isolation = isolation::of(&round.shared, &round.pod, &round.observed).await;
+    let isolation = isolation::of(&pod_sync.context, &pod_sync.pod, &pod_sync.observed).await;
 
     let isolation = isolation
         .map_err(StartFailure::new("CreateContainerConfigError"))
@@ -247,10 +254,10 @@ async fn create(
         isolation: &isolation,
     };
 
-    let described = describe(round, container, image, attempt, inputs);
+    let described = describe(pod_sync, container, image, attempt, inputs);
 
     let described = match described {
-        Ok(config) => with_hardware(round, container, config).await,
+        Ok(config) => with_hardware(pod_sync, container, config).await,
         failed => failed,
     };
 
@@ -258,18 +265,18 @@ async fn create(
         .map_err(StartFailure::new("CreateContainerConfigError"))
         .map_err(record)?;
 
-    let attempt_of_sandbox = round
+    let attempt_of_sandbox = pod_sync
         .observed
         .sandboxes
         .first()
         .map_or(0, |sandbox| sandbox.attempt);
 
-    let cgroup_parent = round.shared.cgroups.parent(&round.pod);
-    let dns = round.dns().config;
-    let options = &round.shared.options;
+    let cgroup_parent = pod_sync.context.cgroups.parent(&pod_sync.pod);
+    let dns = pod_sync.dns().config;
+    let options = &pod_sync.context.options;
 
     let sandbox_config = sandbox::config(
-        &round.pod,
+        &pod_sync.pod,
         attempt_of_sandbox,
         dns,
         cgroup_parent,
@@ -277,8 +284,8 @@ async fn create(
         options,
     );
 
-    let created = round
-        .shared
+    let created = pod_sync
+        .context
         .runtime
         .create_container(sandbox_id.to_owned(), config, sandbox_config)
         .await;
@@ -293,12 +300,12 @@ async fn create(
 
 /// Adds the block volumes, devices and CPUs of the container.
 async fn with_hardware(
-    round: &PodSync,
+    pod_sync: &PodSync,
     container: &Container,
     mut config: ContainerConfig,
 ) -> Result<ContainerConfig, String> {
-    let shared = &round.shared;
-    let pod = &round.pod;
+    let context = &pod_sync.context;
+    let pod = &pod_sync.pod;
 
     for device in container.volume_devices.iter().flatten() {
         let volume = spec::spec(pod)
@@ -307,7 +314,7 @@ async fn with_hardware(
             .flatten()
             .find(|volume| volume.name == device.name);
 
-        let path = volume.and_then(|volume| volumes::path(&shared.options.pod_dir(spec::uid(pod)), volume));
+        let path = volume.and_then(|volume| volumes::path(&context.options.pod_dir(spec::uid(pod)), volume));
 
         config.devices.push(Device {
             container_path: device.device_path.clone(),
@@ -331,8 +338,8 @@ async fn with_hardware(
         .get_or_insert_default()
         .supplemental_groups;
 
-    groups.extend(volumes::groups(&shared.options.pod_dir(spec::uid(pod))));
-    config.cdi_devices = claims::devices(shared, pod, container)?;
+    groups.extend(volumes::groups(&context.options.pod_dir(spec::uid(pod))));
+    config.cdi_devices = claims::devices(context, pod, container)?;
 
     let limits = config
         .linux
@@ -340,15 +347,15 @@ async fn with_hardware(
         .resources
         .get_or_insert_default();
 
-    cpusets::confine(shared, spec::uid(pod), &container.name, limits)?;
-    grant::apply(shared, pod, &container.name, &mut config).await?;
+    cpusets::confine(context, spec::uid(pod), &container.name, limits)?;
+    grant::apply(context, pod, &container.name, &mut config).await?;
     Ok(config)
 }
 
-async fn environment(round: &PodSync, container: &Container) -> Result<ContainerEnv, String> {
-    let owner = (spec::uid(&round.pod), spec::namespace(&round.pod));
+async fn environment(pod_sync: &PodSync, container: &Container) -> Result<ContainerEnv, String> {
+    let owner = (spec::uid(&pod_sync.pod), spec::namespace(&pod_sync.pod));
     let references = env::references(container);
-    let objects = &round.shared.objects;
+    let objects = &pod_sync.context.objects;
     let mut sources = EnvSources::default();
 
     for name in references.config_maps {
@@ -371,92 +378,95 @@ async fn environment(round: &PodSync, container: &Container) -> Result<Container
         sources.check_size()?;
     }
 
-    let pod_dir = round.shared.options.pod_dir(spec::uid(&round.pod));
+    let pod_dir = pod_sync.context.options.pod_dir(spec::uid(&pod_sync.pod));
 
     for (volume, path) in references.files {
-        let text = env_files::read(&round.pod, &pod_dir, &volume, &path)?;
+        let text = env_files::read(&pod_sync.pod, &pod_dir, &volume, &path)?;
         sources.files.insert((volume, path), text);
         sources.check_size()?;
     }
 
-    let ips = round
+    let ips = pod_sync
         .observed
         .sandboxes
         .first()
         .map(|sandbox| sandbox.ips.clone())
         .unwrap_or_default();
 
-    let downward_values = round.shared.downward_values(&round.pod, &ips);
+    let downward_values = pod_sync.context.downward_values(&pod_sync.pod, &ips);
 
-    let services = match spec::is_static(&round.pod) {
+    let services = match spec::is_static(&pod_sync.pod) {
         true => objects.known_services(),
         false => objects.services().await,
     };
 
     let services: Vec<&Service> = services.iter().map(|service| &service.0).collect();
-    env::environment(&round.pod, container, &downward_values, &sources, &services)
+    env::environment(&pod_sync.pod, container, &downward_values, &sources, &services)
 }
 
 fn describe(
-    round: &PodSync,
+    pod_sync: &PodSync,
     container: &Container,
     image: &Image,
     attempt: u32,
     inputs: StartInputs<'_>,
 ) -> Result<ContainerConfig, String> {
-    let shared = &round.shared;
+    let context = &pod_sync.context;
 
-    let log_dir = shared.options.pod_log_dir(
-        spec::namespace(&round.pod),
-        spec::name(&round.pod),
-        spec::uid(&round.pod),
+    let log_dir = context.options.pod_log_dir(
+        spec::namespace(&pod_sync.pod),
+        spec::name(&pod_sync.pod),
+        spec::uid(&pod_sync.pod),
     );
 
     std::fs::create_dir_all(log_dir.join(&container.name)).map_err(|error| error.to_string())?;
-    let seccomp_dir = shared.options.pods_dir.join("seccomp");
+    let seccomp_dir = context.options.pods_dir.join("seccomp");
 
     let config_inputs = config::ContainerConfigInputs {
         image,
         attempt,
         environment: inputs.environment,
-        mounts: volumes::may_hang(|| mounts(round, container, attempt, inputs))?,
-        resources: resources::container_resources(&round.pod, container, shared.cgroups.host()),
-        node_name: &shared.options.node_name,
+        mounts: volumes::may_hang(|| mounts(pod_sync, container, attempt, inputs))?,
+        resources: resources::container_resources(&pod_sync.pod, container, context.cgroups.host()),
+        node_name: &context.options.node_name,
         security: NodeSecurity {
             seccomp_directory: &seccomp_dir,
-            has_seccomp_default: shared.options.kubelet.seccomp_default,
-            masked_paths: &shared.facts.thermal_counters,
+            has_seccomp_default: context.options.kubelet.seccomp_default,
+            masked_paths: &context.facts.thermal_counters,
         },
-        target: target(round, container)?,
+        target: target(pod_sync, container)?,
         isolation: inputs.isolation,
     };
 
-    config::config(&round.pod, container, config_inputs)
+    config::config(&pod_sync.pod, container, config_inputs)
 }
 
 /// Returns the id of the running container whose processes this one sees.
-fn target(round: &PodSync, container: &Container) -> Result<Option<String>, String> {
-    let Some(name) = spec::target(&round.pod, &container.name) else {
+fn target(pod_sync: &PodSync, container: &Container) -> Result<Option<String>, String> {
+    let Some(name) = spec::target(&pod_sync.pod, &container.name) else {
         return Ok(None);
     };
 
-    let running = round.observed.latest(name).filter(|latest| latest.is_running());
+    let running = pod_sync
+        .observed
+        .latest(name)
+        .filter(|latest| latest.is_running());
     let found = running.map(|latest| Some(latest.id.clone()));
     found.ok_or_else(|| format!("unable to find target container {name:?}"))
 }
 
 fn mounts(
-    round: &PodSync,
+    pod_sync: &PodSync,
     container: &Container,
     attempt: u32,
     inputs: StartInputs<'_>,
 ) -> Result<Vec<Mount>, String> {
-    let pod_dir = round.shared.options.pod_dir(spec::uid(&round.pod));
+    let pod_dir = pod_sync.context.options.pod_dir(spec::uid(&pod_sync.pod));
     let mut mounts = Vec::new();
 
     for (index, mount) in container.volume_mounts.iter().flatten().enumerate() {
         let recursive_read_only = config::recursive_read_only(mount, inputs.isolation)?;
-        let mount = volume_mount(round, container, &pod_dir, index, mount, inputs)?;
+        let mount = volume_mount(pod_sync, container, &pod_dir, index, mount, inputs)?;
 
         mounts.push(Mount {
             recursive_read_only,
@@ -464,7 +474,7 @@ fn mounts(
         });
     }
 
-    volumes::nested::prepare(&round.pod, container, &mounts).map_err(|error| error.to_string())?;
+    volumes::nested::prepare(&pod_sync.pod, container, &mounts).map_err(|error| error.to_string())?;
 
     let is_taken = |path: &str| {
         container
@@ -475,7 +485,11 @@ fn mounts(
     };
 
     if !is_taken("/etc/hosts") {
-        mounts.push(plain_mount(round, "/etc/hosts", &write_hosts(round, &pod_dir)?));
+        mounts.push(plain_mount(
+            pod_sync,
+            "/etc/hosts",
+            &write_hosts(pod_sync, &pod_dir)?,
+        ));
     }
 
     let message_path = container
@@ -486,17 +500,17 @@ fn mounts(
     if !message_path.is_empty() {
         let file = termination_log(&pod_dir, &container.name, attempt);
         touch_writable(&file).map_err(|error| format!("{}: {error}", file.display()))?;
-        mounts.push(plain_mount(round, message_path, &file));
+        mounts.push(plain_mount(pod_sync, message_path, &file));
     }
 
     Ok(mounts)
 }
 
-fn plain_mount(round: &PodSync, container_path: &str, host_path: &Path) -> Mount {
+fn plain_mount(pod_sync: &PodSync, container_path: &str, host_path: &Path) -> Mount {
     Mount {
         container_path: container_path.to_owned(),
         host_path: host_path.to_string_lossy().into_owned(),
-        selinux_relabel: round.shared.options.has_selinux,
+        selinux_relabel: pod_sync.context.options.has_selinux,
         ..Mount::default()
     }
 }
@@ -521,10 +535,10 @@ fn touch_writable(path: &Path) -> std::io::Result<()> {
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o666))
 }
 
-fn write_hosts(round: &PodSync, pod_dir: &Path) -> Result<std::path::PathBuf, String> {
+fn write_hosts(pod_sync: &PodSync, pod_dir: &Path) -> Result<std::path::PathBuf, String> {
     let path = pod_dir.join("etc-hosts");
 
-    let ips = round
+    let ips = pod_sync
         .observed
         .sandboxes
         .first()
@@ -532,12 +546,12 @@ fn write_hosts(round: &PodSync, pod_dir: &Path) -> Result<std::path::PathBuf, St
         .unwrap_or_default();
 
     let node_hosts =
-        spec::host_network(&round.pod).then(|| std::fs::read_to_string("/etc/hosts").unwrap_or_default());
+        spec::host_network(&pod_sync.pod).then(|| std::fs::read_to_string("/etc/hosts").unwrap_or_default());
 
     let text = files::hosts(
-        &round.pod,
+        &pod_sync.pod,
         &ips,
-        &round.shared.options.cluster_domain,
+        &pod_sync.context.options.cluster_domain,
         node_hosts.as_deref(),
     );
 
@@ -547,14 +561,14 @@ fn write_hosts(round: &PodSync, pod_dir: &Path) -> Result<std::path::PathBuf, St
 }
 
 fn volume_mount(
-    round: &PodSync,
+    pod_sync: &PodSync,
     container: &Container,
     pod_dir: &Path,
     index: usize,
     mount: &VolumeMount,
     inputs: StartInputs<'_>,
 ) -> Result<Mount, String> {
-    let volumes = spec::spec(&round.pod).volumes.as_deref().unwrap_or_default();
+    let volumes = spec::spec(&pod_sync.pod).volumes.as_deref().unwrap_or_default();
     let volume = volumes.iter().find(|volume| volume.name == mount.name);
     let path = volume.and_then(|volume| volumes::path(pod_dir, volume));
 
@@ -580,7 +594,7 @@ fn volume_mount(
 
     let is_read_only = volume.is_some_and(volumes::is_read_only);
 
-    let selinux_relabel = round.shared.options.has_selinux
+    let selinux_relabel = pod_sync.context.options.has_selinux
         && volume.is_some_and(|volume| volumes::labels::is_wanted(pod_dir, volume, &host_path, is_read_only));
 
     if let Some(sub_path) = sub_path {
@@ -626,25 +640,25 @@ fn absolute(path: &str) -> String {
 }
 
 async fn begin(
-    round: &PodSync,
+    pod_sync: &PodSync,
     container: &Container,
     role: ContainerType,
     id: &str,
     attempt: u32,
 ) -> Result<(), StartFailure> {
     let record = |severity, reason: &str, message: String| {
-        round
-            .shared
+        pod_sync
+            .context
             .recorder
-            .container(&round.pod, &container.name, severity, reason, message);
+            .container(&pod_sync.pod, &container.name, severity, reason, message);
     };
 
     record(EventType::Normal, "Created", "Container created".into());
-    let pauses = &round.shared.pauses;
-    let uid = spec::uid(&round.pod);
-    round.unless_cancelled(pauses.unlocked(uid)).await;
+    let pauses = &pod_sync.context.pauses;
+    let uid = spec::uid(&pod_sync.pod);
+    pod_sync.unless_cancelled(pauses.unlocked(uid)).await;
 
-    if let Err(error) = round.shared.runtime.start_container(id.to_owned()).await {
+    if let Err(error) = pod_sync.context.runtime.start_container(id.to_owned()).await {
         record(EventType::Warning, "Failed", format!("Error: {}", error.message));
 
         return Err(StartFailure {
@@ -654,7 +668,7 @@ async fn begin(
     }
 
     record(EventType::Normal, "Started", "Container started".into());
-    link_log(round, &container.name, id, attempt);
+    link_log(pod_sync, &container.name, id, attempt);
 
     let hook = container
         .lifecycle
@@ -666,19 +680,19 @@ async fn begin(
     };
 
     // The worker has to see that the container runs, for its logs and for an exec during the hook.
-    round.send(WorkerUpdate::InHook(id.to_owned(), true));
+    pod_sync.send(WorkerUpdate::InHook(id.to_owned(), true));
 
-    let ips = round
+    let ips = pod_sync
         .observed
         .sandboxes
         .first()
         .map(|sandbox| sandbox.ips.clone())
         .unwrap_or_default();
 
-    let downward_values = round.shared.downward_values(&round.pod, &ips);
+    let downward_values = pod_sync.context.downward_values(&pod_sync.pod, &ips);
 
     let subject = ProbedContainer {
-        runtime: std::sync::Arc::clone(&round.shared.runtime),
+        runtime: std::sync::Arc::clone(&pod_sync.context.runtime),
         id: id.to_owned(),
         container: container.clone(),
         pod_ip: downward_values.pod_ips.first().cloned().unwrap_or_default(),
@@ -696,13 +710,15 @@ async fn begin(
         }
     });
 
-    match round.unless_cancelled(run).await {
+    match pod_sync.unless_cancelled(run).await {
         None | Some(Ok(None)) => Ok(()),
         Some(Ok(Some(warning))) => {
-            round
-                .shared
-                .recorder
-                .pod(&round.pod, EventType::Warning, "LifecycleHTTPFallback", warning);
+            pod_sync.context.recorder.pod(
+                &pod_sync.pod,
+                EventType::Warning,
+                "LifecycleHTTPFallback",
+                warning,
+            );
 
             Ok(())
         }
@@ -722,7 +738,7 @@ async fn begin(
             };
 
             // If the runtime cannot stop the container, it runs on, and the next plan takes that into account.
-            let _ = stop::kill_all(round, &[kill]).await;
+            let _ = stop::kill_all(pod_sync, &[kill]).await;
 
             Err(StartFailure {
                 reason: "PostStartHookError",
@@ -732,13 +748,13 @@ async fn begin(
     }
 }
 
-fn link_log(round: &PodSync, name: &str, id: &str, attempt: u32) {
-    let Some(link) = round.log_link(name, id) else {
+fn link_log(pod_sync: &PodSync, name: &str, id: &str, attempt: u32) {
+    let Some(link) = pod_sync.log_link(name, id) else {
         return;
     };
 
-    let pod = &round.pod;
-    let options = &round.shared.options;
+    let pod = &pod_sync.pod;
+    let options = &pod_sync.context.options;
     let logs = options.pod_log_dir(spec::namespace(pod), spec::name(pod), spec::uid(pod));
 
     if let Some(parent) = link.parent() {

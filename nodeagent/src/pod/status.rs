@@ -31,7 +31,7 @@ pub struct PodStatusInputs<'a> {
     /// The last reported status.
     pub old: &'a PodStatus,
     pub observed: &'a RuntimePod,
-    pub memory: &'a WorkerState,
+    pub worker_state: &'a WorkerState,
     pub node_ips: &'a [String],
     /// Prefix of container ids, before `://`.
     pub runtime_name: &'a str,
@@ -239,7 +239,7 @@ fn decide_phase(view: &PodStatusInputs<'_>, statuses: &[ContainerStatus]) -> Pha
         ending: view.ending,
         initialized: has_started_main(view),
         resetting: awaits_removal(view),
-        starting: Some(&view.memory.starting),
+        starting: Some(&view.worker_state.starting),
     };
 
     let computed = match phase::phase(view.pod, statuses, inputs) {
@@ -263,7 +263,7 @@ fn decide_phase(view: &PodStatusInputs<'_>, statuses: &[ContainerStatus]) -> Pha
 
 /// Whether all containers are being restarted. A pod that ends restarts none, whatever their exit codes are.
 fn is_resetting(view: &PodStatusInputs<'_>) -> bool {
-    !view.ending && reset::is_in_progress(view.pod, view.observed, view.memory, view.old)
+    !view.ending && reset::is_in_progress(view.pod, view.observed, view.worker_state, view.old)
 }
 
 /// Whether a reset still has containers to remove. The one that caused it is the last.
@@ -346,7 +346,7 @@ fn container_status(
     );
 
     if waits_for_start(view, role, container, latest)
-        && let Some(waiting) = view.memory.waiting.get(&container.name)
+        && let Some(waiting) = view.worker_state.waiting.get(&container.name)
     {
         let state = status.state.take().filter(|state| state.terminated.is_some());
         status.last_state = state.or(status.last_state);
@@ -388,7 +388,7 @@ fn waits_for_start(
         return latest.is_none() && !view.stopped;
     }
 
-    if latest.is_some_and(|latest| !latest.is_running() && view.memory.replaced.contains(&latest.id)) {
+    if latest.is_some_and(|latest| !latest.is_running() && view.worker_state.replaced.contains(&latest.id)) {
         return true;
     }
 
@@ -674,8 +674,8 @@ fn set_readiness(
     let id = latest.map(|latest| latest.id.as_str()).unwrap_or_default();
 
     let started = running
-        && !view.memory.in_hook.contains(id)
-        && (container.startup_probe.is_none() || view.memory.started.get(id) == Some(&true));
+        && !view.worker_state.in_hook.contains(id)
+        && (container.startup_probe.is_none() || view.worker_state.started.get(id) == Some(&true));
 
     status.started = Some(started);
 
@@ -684,7 +684,7 @@ fn set_readiness(
             .and_then(|state| state.terminated.as_ref())
             .is_some_and(|end| end.exit_code == 0),
         ContainerType::Sidecar | ContainerType::Main | ContainerType::Ephemeral => {
-            started && (container.readiness_probe.is_none() || view.memory.ready.get(id) == Some(&true))
+            started && (container.readiness_probe.is_none() || view.worker_state.ready.get(id) == Some(&true))
         }
     };
 }

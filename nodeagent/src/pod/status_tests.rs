@@ -1,7 +1,4 @@
-//! Tests of phases and conditions. Each case is a line of text.
-//!
-//! A status is `NAME STATE`, where the state is `waiting`, `running`, `ready` (running and ready), `exit CODE`, or
-//! `again CODE` (exited with the code and waits for its restart).
+//! Tests of phases and conditions.
 
 use jiff::Timestamp;
 use json_tree::{Value, json};
@@ -9,27 +6,13 @@ use k8s_openapi::api::core::v1::{ContainerStatus, Pod, PodStatus};
 
 use super::conditions::{self, ConditionInputs};
 use super::phase::{self, PhaseInputs};
-use super::plan_tests::{Situation, situation};
+use super::situation::{Situation, pod_of, situation};
 use crate::model::spec;
 use crate::model::termination::{self, PodTermination};
 use crate::model::waiting::ContainerWaiting;
 
 fn pod(text: &str) -> Pod {
-    let mut words = text.split(' ');
-    let policy = words.next().expect("a policy");
-    let mut init = Vec::new();
-    let mut main = Vec::new();
-
-    for word in words {
-        match word.split_once(':') {
-            Some(("side", name)) => init.push(json!({"name": name, "restartPolicy": "Always"})),
-            Some((_, name)) => init.push(json!({"name": name})),
-            None => main.push(json!({"name": word})),
-        }
-    }
-
-    let spec = json!({"restartPolicy": policy, "initContainers": init, "containers": main});
-    json_tree::from_value(json!({"metadata": {"name": "p"}, "spec": spec})).expect("a pod")
+    pod_of(text, &[])
 }
 
 fn statuses(text: &str) -> Vec<ContainerStatus> {
@@ -41,7 +24,7 @@ fn statuses(text: &str) -> Vec<ContainerStatus> {
 
 fn status(text: &str) -> ContainerStatus {
     let words: Vec<&str> = text.split(' ').collect();
-    let code = || words[2].parse::<i32>().expect("a code");
+    let code = || words[words.len() - 1].parse::<i32>().expect("a code");
     let end = |code: i32| json!({"terminated": {"exitCode": code}});
 
     let (state, last, ready): (Value, Value, bool) = match words[1] {
@@ -49,7 +32,7 @@ fn status(text: &str) -> ContainerStatus {
         "running" => (json!({"running": {}}), json!({}), false),
         "ready" => (json!({"running": {}}), json!({}), true),
         "exit" => (end(code()), json!({}), code() == 0),
-        "again" => (
+        "restarting" => (
             json!({"waiting": {"reason": "CrashLoopBackOff"}}),
             end(code()),
             false,
@@ -73,40 +56,68 @@ fn check(text: &str, all: &str, expected: &str) {
 
 #[test]
 fn phases() {
-    check("Always a", "a waiting", "Pending");
-    check("Always a", "", "Pending");
-    check("Always a b", "a running, b waiting", "Pending");
-    check("Always a b", "a running, b again 1", "Running");
-    check("Always a", "a again 1", "Running");
-    check("Always a", "a exit 0", "Running");
-    check("OnFailure a", "a exit 0", "Succeeded");
-    check("OnFailure a", "a exit 1", "Running");
-    check("OnFailure a b", "a exit 0, b again 1", "Running");
-    check("Never a", "a exit 0", "Succeeded");
-    check("Never a", "a exit 1", "Failed");
-    check("Never a b", "a exit 1, b running", "Running");
-    check("Never a b", "a exit 1, b exit 0", "Failed");
+    check("policy Always, main a", "a waiting", "Pending");
+    check("policy Always, main a", "", "Pending");
+    check("policy Always, main a, main b", "a running, b waiting", "Pending");
+    check(
+        "policy Always, main a, main b",
+        "a running, b restarting after 1",
+        "Running",
+    );
+    check("policy Always, main a", "a restarting after 1", "Running");
+    check("policy Always, main a", "a exit 0", "Running");
+    check("policy OnFailure, main a", "a exit 0", "Succeeded");
+    check("policy OnFailure, main a", "a exit 1", "Running");
+    check(
+        "policy OnFailure, main a, main b",
+        "a exit 0, b restarting after 1",
+        "Running",
+    );
+    check("policy Never, main a", "a exit 0", "Succeeded");
+    check("policy Never, main a", "a exit 1", "Failed");
+    check("policy Never, main a, main b", "a exit 1, b running", "Running");
+    check("policy Never, main a, main b", "a exit 1, b exit 0", "Failed");
 }
 
 #[test]
 fn a_restart_is_not_reported_before_the_new_container_has_started() {
     use crate::model::observed::RuntimeContainerState::{Created, Running};
     let keeps = |latest, old| super::status::is_before_restart(Some(latest), &status(old));
-    assert!(keeps(Created, "a again 1") && keeps(Created, "a exit 1"));
-    assert!(!keeps(Running, "a again 1") && !keeps(Created, "a running") && !keeps(Created, "a waiting"));
+    assert!(keeps(Created, "a restarting after 1") && keeps(Created, "a exit 1"));
+    assert!(
+        !keeps(Running, "a restarting after 1")
+            && !keeps(Created, "a running")
+            && !keeps(Created, "a waiting")
+    );
 }
 
 #[test]
 fn phases_with_init_containers() {
-    check("Always init:x a", "x running, a waiting", "Pending");
-    check("Always init:x a", "x exit 0, a waiting", "Pending");
-    check("Always init:x a", "x exit 0, a running", "Running");
-    check("Always init:x a", "x again 1, a waiting", "Pending");
-    check("Never init:x a", "x exit 1, a waiting", "Failed");
-    check("Always side:s a", "s running, a running", "Running");
-    check("Never side:s a", "s running, a exit 0", "Running");
-    check("Never side:s a", "s exit 143, a exit 0", "Succeeded");
-    check("Never side:s a", "s exit 1, a exit 1", "Failed");
+    check("policy Always, init x, main a", "x running, a waiting", "Pending");
+    check("policy Always, init x, main a", "x exit 0, a waiting", "Pending");
+    check("policy Always, init x, main a", "x exit 0, a running", "Running");
+    check(
+        "policy Always, init x, main a",
+        "x restarting after 1, a waiting",
+        "Pending",
+    );
+    check("policy Never, init x, main a", "x exit 1, a waiting", "Failed");
+    check(
+        "policy Always, sidecar s, main a",
+        "s running, a running",
+        "Running",
+    );
+    check(
+        "policy Never, sidecar s, main a",
+        "s running, a exit 0",
+        "Running",
+    );
+    check(
+        "policy Never, sidecar s, main a",
+        "s exit 143, a exit 0",
+        "Succeeded",
+    );
+    check("policy Never, sidecar s, main a", "s exit 1, a exit 1", "Failed");
 }
 
 /// A container that runs under another policy than its pod, or is being started although no policy says so.
@@ -137,7 +148,7 @@ fn no_container_restarts_while_the_pod_ends() {
         ..PhaseInputs::default()
     };
 
-    let of = |all: &str| phase::phase(&pod("Always a b"), &statuses(all), ending);
+    let of = |all: &str| phase::phase(&pod("policy Always, main a, main b"), &statuses(all), ending);
     assert_eq!(of("a exit 0, b exit 0"), "Succeeded");
     assert_eq!(of("a exit 137, b exit 0"), "Failed");
     assert_eq!(of("a running, b exit 0"), "Running");
@@ -180,7 +191,7 @@ fn shown(text: &str, all: &str, phase: &str, has_sandbox: bool) -> Vec<String> {
 fn conditions_of_a_starting_pod() {
     assert_eq!(
         shown(
-            "Always init:x a b",
+            "policy Always, init x, main a, main b",
             "x running, a waiting, b waiting",
             "Pending",
             true
@@ -195,7 +206,12 @@ fn conditions_of_a_starting_pod() {
     );
 
     assert_eq!(
-        shown("Always init:x a", "x exit 0, a ready", "Running", true),
+        shown(
+            "policy Always, init x, main a",
+            "x exit 0, a ready",
+            "Running",
+            true
+        ),
         [
             "PodReadyToStartContainers=True",
             "Initialized=True",
@@ -209,7 +225,7 @@ fn conditions_of_a_starting_pod() {
 #[test]
 fn conditions_of_a_pod_that_ended() {
     assert_eq!(
-        shown("Never a", "a exit 0", "Succeeded", false),
+        shown("policy Never, main a", "a exit 0", "Succeeded", false),
         [
             "PodReadyToStartContainers=False",
             "Initialized=True PodCompleted",
@@ -220,7 +236,7 @@ fn conditions_of_a_pod_that_ended() {
     );
 
     assert_eq!(
-        shown("Never a", "a exit 1", "Failed", false)[2],
+        shown("policy Never, main a", "a exit 1", "Failed", false)[2],
         "Ready=False PodFailed"
     );
 }
@@ -235,7 +251,14 @@ fn a_condition_keeps_the_time_of_its_last_change() {
             resetting: false,
         };
 
-        conditions::conditions(&pod("Always a"), &statuses(all), "Running", facts, old, now)
+        conditions::conditions(
+            &pod("policy Always, main a"),
+            &statuses(all),
+            "Running",
+            facts,
+            old,
+            now,
+        )
     };
 
     let first = of("a running", &[], Timestamp::UNIX_EPOCH);
@@ -256,7 +279,7 @@ fn next(old: &PodStatus, text: &str, held: Option<&str>, stopped: bool) -> PodSt
     let Situation {
         pod,
         observed,
-        mut memory,
+        mut worker_state,
     } = situation(text, "");
 
     let waiting = ContainerWaiting {
@@ -264,13 +287,15 @@ fn next(old: &PodStatus, text: &str, held: Option<&str>, stopped: bool) -> PodSt
         message: String::new(),
     };
 
-    memory.waiting.extend(held.map(|name| (name.to_owned(), waiting)));
+    worker_state
+        .waiting
+        .extend(held.map(|name| (name.to_owned(), waiting)));
 
     super::status::status(&super::status::PodStatusInputs {
         pod: &pod,
         old,
         observed: &observed,
-        memory: &memory,
+        worker_state: &worker_state,
         node_ips: &[],
         runtime_name: "fake",
         forced: None,
@@ -281,7 +306,7 @@ fn next(old: &PodStatus, text: &str, held: Option<&str>, stopped: bool) -> PodSt
     })
 }
 
-/// Each container as `NAME#RESTARTS STATE`, and `after CODE` if it has a last state. Main containers come first.
+/// Each container as `NAME attempt RESTARTS STATE`, and `after CODE` if it has a last state. Main containers come first.
 fn containers(status: &PodStatus) -> String {
     let one = |status: &ContainerStatus| {
         let state = status.state.clone().unwrap_or_default();
@@ -301,7 +326,7 @@ fn containers(status: &PodStatus) -> String {
             .map(|end| format!(" after {}", end.exit_code))
             .unwrap_or_default();
 
-        format!("{}#{} {state}{last}", status.name, status.restart_count)
+        format!("{} attempt {} {state}{last}", status.name, status.restart_count)
     };
 
     spec::container_statuses(status)
@@ -314,21 +339,25 @@ fn containers(status: &PodStatus) -> String {
 fn containers_behind_an_init_container_that_did_not_succeed_keep_waiting() {
     for (text, held, expected) in [
         (
-            "Never init:x init:y a | dead | x#0 exit 1 1",
+            "policy Never, init x, init y, main a | sandbox dead | x0 exited with 1 1s ago",
             None,
-            "a#0 waiting, x#0 exit 1, y#0 waiting",
+            "a attempt 0 waiting, x attempt 0 exit 1, y attempt 0 waiting",
         ),
         (
-            "Always init:x init:y a | none",
+            "policy Always, init x, init y, main a | no sandbox",
             None,
-            "a#0 waiting, x#0 exit 137, y#0 waiting",
+            "a attempt 0 waiting, x attempt 0 exit 137, y attempt 0 waiting",
         ),
         (
-            "Always init:x a | dead | x#0 exit 0 1",
+            "policy Always, init x, main a | sandbox dead | x0 exited with 0 1s ago",
             None,
-            "a#0 exit 137, x#0 exit 0",
+            "a attempt 0 exit 137, x attempt 0 exit 0",
         ),
-        ("Always a | dead", Some("a"), "a#0 exit 137"),
+        (
+            "policy Always, main a | sandbox dead",
+            Some("a"),
+            "a attempt 0 exit 137",
+        ),
     ] {
         let first = next(&PodStatus::default(), text, held, false);
         let ended = next(&first, text, held, true);
@@ -348,16 +377,22 @@ fn a_restart_of_all_containers_counts_once_and_leaves_a_last_state() {
     let mut status = PodStatus::default();
 
     for (observed, held) in [
-        ("x#0 exit 0 9, a#0 exit 42 1, b#0 running", None),
-        ("x#0 exit 0 9, a#0 exit 42 1, b#0 exit 137 0", Some("a")),
-        ("a#0 exit 42 1", Some("a")),
-        ("a#0 exit 42 1", Some("a")),
+        (
+            "x0 exited with 0 9s ago, a0 exited with 42 1s ago, b0 running",
+            None,
+        ),
+        (
+            "x0 exited with 0 9s ago, a0 exited with 42 1s ago, b0 exited with 137 0s ago",
+            Some("a"),
+        ),
+        ("a0 exited with 42 1s ago", Some("a")),
+        ("a0 exited with 42 1s ago", Some("a")),
         ("", Some("a")),
-        ("x#1 exit 0 1, a#1 running, b#1 running", None),
+        ("x1 exited with 0 1s ago, a1 running, b1 running", None),
     ] {
         status = next(
             &status,
-            &format!("Never init:x a! b | ready | {observed}"),
+            &format!("policy Never, init x, main a restarts all on 42, main b | sandbox ready | {observed}"),
             held,
             false,
         );
@@ -365,7 +400,7 @@ fn a_restart_of_all_containers_counts_once_and_leaves_a_last_state() {
 
     assert_eq!(
         containers(&status),
-        "a#1 running after 137, b#1 running after 137, x#1 exit 0 after 137"
+        "a attempt 1 running after 137, b attempt 1 running after 137, x attempt 1 exit 0 after 137"
     );
 }
 
@@ -374,16 +409,16 @@ fn a_pod_does_not_end_while_a_sidecar_restarts_all_containers() {
     let mut status = PodStatus::default();
 
     for observed in [
-        "s#0 running, a#0 running",
-        "s#0 exit 42 1, a#0 running",
-        "s#0 exit 42 1, a#0 exit 137 0",
-        "s#0 exit 42 1",
+        "s0 running, a0 running",
+        "s0 exited with 42 1s ago, a0 running",
+        "s0 exited with 42 1s ago, a0 exited with 137 0s ago",
+        "s0 exited with 42 1s ago",
         "",
-        "s#1 running, a#1 running",
+        "s1 running, a1 running",
     ] {
         status = next(
             &status,
-            &format!("Never side:s! a | ready | {observed}"),
+            &format!("policy Never, sidecar s restarts all on 42, main a | sandbox ready | {observed}"),
             None,
             false,
         );
@@ -393,7 +428,7 @@ fn a_pod_does_not_end_while_a_sidecar_restarts_all_containers() {
 
     assert_eq!(
         containers(&status),
-        "a#1 running after 137, s#1 running after 137"
+        "a attempt 1 running after 137, s attempt 1 running after 137"
     );
 }
 
@@ -402,13 +437,13 @@ fn a_sidecar_that_the_node_stops_restarts_nothing() {
     let mut status = PodStatus::default();
 
     for observed in [
-        "s#0 running, a#0 running",
-        "s#0 running, a#0 exit 0 2",
-        "s#0 exit 42 1, a#0 exit 0 2",
+        "s0 running, a0 running",
+        "s0 running, a0 exited with 0 2s ago",
+        "s0 exited with 42 1s ago, a0 exited with 0 2s ago",
     ] {
         status = next(
             &status,
-            &format!("Never side:s! a | ready | {observed}"),
+            &format!("policy Never, sidecar s restarts all on 42, main a | sandbox ready | {observed}"),
             None,
             false,
         );
@@ -417,11 +452,11 @@ fn a_sidecar_that_the_node_stops_restarts_nothing() {
     assert_eq!(status.phase.as_deref(), Some("Succeeded"));
 
     // The status of a pod that is deleted during a reset comes to rest.
-    let text = "Never side:s! a | dead | s#0 exit 42 1";
+    let text = "policy Never, sidecar s restarts all on 42, main a | sandbox dead | s0 exited with 42 1s ago";
 
     let running = next(
         &PodStatus::default(),
-        "Never side:s! a | ready | s#0 exit 42 1, a#0 running",
+        "policy Never, sidecar s restarts all on 42, main a | sandbox ready | s0 exited with 42 1s ago, a0 running",
         None,
         false,
     );
@@ -434,35 +469,60 @@ fn a_sidecar_that_the_node_stops_restarts_nothing() {
 fn the_last_state_outlives_its_container_and_is_never_the_present_one() {
     let ended = next(
         &PodStatus::default(),
-        "Always a | ready | a#0 exit 3 1",
+        "policy Always, main a | sandbox ready | a0 exited with 3 1s ago",
         None,
         false,
     );
 
-    let restarted = next(&ended, "Always a | ready | a#1 running", None, false);
-    assert_eq!(containers(&restarted), "a#1 running after 3");
-    let held = next(&ended, "Always a | ready | a#0 exit 3 1", Some("a"), false);
-    assert_eq!(containers(&held), "a#0 waiting after 3");
+    let restarted = next(
+        &ended,
+        "policy Always, main a | sandbox ready | a1 running",
+        None,
+        false,
+    );
+    assert_eq!(containers(&restarted), "a attempt 1 running after 3");
+    let held = next(
+        &ended,
+        "policy Always, main a | sandbox ready | a0 exited with 3 1s ago",
+        Some("a"),
+        false,
+    );
+    assert_eq!(containers(&held), "a attempt 0 waiting after 3");
 
     assert_eq!(
-        containers(&next(&held, "Always a | dead | a#0 exit 3 1", None, true)),
-        "a#0 exit 3"
+        containers(&next(
+            &held,
+            "policy Always, main a | sandbox dead | a0 exited with 3 1s ago",
+            None,
+            true
+        )),
+        "a attempt 0 exit 3"
     );
 
-    let lost = next(&restarted, "Always a | ready | a#1 unknown", None, false);
-    assert_eq!(containers(&lost), "a#1 exit 137 after 3");
+    let lost = next(
+        &restarted,
+        "policy Always, main a | sandbox ready | a1 unknown",
+        None,
+        false,
+    );
+    assert_eq!(containers(&lost), "a attempt 1 exit 137 after 3");
 }
 
 #[test]
 fn a_deadline_counts_from_the_start_of_the_pod() {
-    let mut pod = pod("Always a");
+    let mut pod = pod("policy Always, main a");
 
     pod.spec
         .as_mut()
         .expect("a specification")
         .active_deadline_seconds = Some(5);
 
-    let status = next(&PodStatus::default(), "Always a | none", None, false);
+    let status = next(
+        &PodStatus::default(),
+        "policy Always, main a | no sandbox",
+        None,
+        false,
+    );
     let is_late = |second| termination::overdue(&pod, &status, Timestamp::constant(second, 0)).is_some();
     assert!(!is_late(4) && is_late(5));
 }
@@ -509,7 +569,7 @@ fn mounts_report_their_recursive_mode() {
 fn a_phase_is_final_only_when_no_container_runs() {
     let running = next(
         &PodStatus::default(),
-        "Never a | ready | a#0 running",
+        "policy Never, main a | sandbox ready | a0 running",
         None,
         false,
     );
@@ -517,19 +577,21 @@ fn a_phase_is_final_only_when_no_container_runs() {
     let phase = |text| next(&running, text, None, false).phase.unwrap_or_default();
 
     assert_eq!(
-        phase("Never look:l a | ready | a#0 exit 0 1, l#0 running"),
+        phase("policy Never, ephemeral l, main a | sandbox ready | a0 exited with 0 1s ago, l0 running"),
         "Running"
     );
 
     assert_eq!(
-        phase("Never look:l a | ready | a#0 exit 0 1, l#0 exit 0 1"),
+        phase(
+            "policy Never, ephemeral l, main a | sandbox ready | a0 exited with 0 1s ago, l0 exited with 0 1s ago"
+        ),
         "Succeeded"
     );
 }
 
 #[test]
 fn readiness_gates_keep_a_pod_from_being_ready() {
-    let mut pod = pod("Always a");
+    let mut pod = pod("policy Always, main a");
 
     pod.spec.as_mut().expect("a specification").readiness_gates =
         json_tree::from_value(json!([{"conditionType": "gate"}])).expect("gates");
@@ -562,7 +624,7 @@ fn readiness_needs_a_result_for_this_container_and_outlives_the_agent() {
             pod: &pod,
             old: stored,
             observed: &observed,
-            memory: &super::worker_state::seed(&pod, stored),
+            worker_state: &super::worker_state::seed(&pod, stored),
             node_ips: &[],
             runtime_name: "fake",
             forced: None,
@@ -575,8 +637,11 @@ fn readiness_needs_a_result_for_this_container_and_outlives_the_agent() {
         spec::container_statuses(&status).all(|status| status.ready)
     };
 
-    let first = "Always a | ready | a#0 running";
+    let first = "policy Always, main a | sandbox ready | a0 running";
     let ready = next(&PodStatus::default(), first, None, false);
     assert!(!is_ready(first, &PodStatus::default()) && is_ready(first, &ready));
-    assert!(!is_ready("Always a | ready | a#0 exit 1 1, a#1 running", &ready));
+    assert!(!is_ready(
+        "policy Always, main a | sandbox ready | a0 exited with 1 1s ago, a1 running",
+        &ready
+    ));
 }

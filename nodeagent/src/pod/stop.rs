@@ -22,7 +22,7 @@ type EndSignals<'a> = BTreeMap<&'a str, CancellationToken>;
 
 /// Stops containers at the same time. Each gets its stop signal after those that it waits for have ended. Fails if the
 /// runtime cannot stop one of them. A missing container counts as stopped.
-pub async fn kill_all(round: &PodSync, kills: &[ContainerToKill]) -> Result<(), ActionFailed> {
+pub async fn kill_all(pod_sync: &PodSync, kills: &[ContainerToKill]) -> Result<(), ActionFailed> {
     let ended: EndSignals<'_> = kills
         .iter()
         .map(|kill| (kill.id.as_str(), CancellationToken::new()))
@@ -31,7 +31,7 @@ pub async fn kill_all(round: &PodSync, kills: &[ContainerToKill]) -> Result<(), 
     let ended = &ended;
 
     let stops = kills.iter().map(|kill| async move {
-        stop_one(round, kill, ended).await?;
+        stop_one(pod_sync, kill, ended).await?;
         ended[kill.id.as_str()].cancel();
         Ok(())
     });
@@ -40,25 +40,25 @@ pub async fn kill_all(round: &PodSync, kills: &[ContainerToKill]) -> Result<(), 
 }
 
 async fn stop_one(
-    round: &PodSync,
+    pod_sync: &PodSync,
     kill: &ContainerToKill,
     ended: &EndSignals<'_>,
 ) -> Result<(), ActionFailed> {
-    let container = spec::container(&round.pod, &kill.name).map(|(_, container)| container);
+    let container = spec::container(&pod_sync.pod, &kill.name).map(|(_, container)| container);
     let container = container.as_deref();
-    let whole = std_duration(kill::grace(&round.pod, container, kill.cause));
-    let begun = round.memory.stopping.get(&kill.id).copied();
+    let whole = std_duration(kill::grace(&pod_sync.pod, container, kill.cause));
+    let begun = pod_sync.worker_state.stopping.get(&kill.id).copied();
 
     if begun.is_none() {
-        round.shared.recorder.container(
-            &round.pod,
+        pod_sync.context.recorder.container(
+            &pod_sync.pod,
             &kill.name,
             EventType::Normal,
             "Killing",
             kill.message.clone(),
         );
 
-        round.send(WorkerUpdate::Stopping(kill.id.clone()));
+        pod_sync.send(WorkerUpdate::Stopping(kill.id.clone()));
     }
 
     let since = begun.unwrap_or_else(Timestamp::now);
@@ -70,7 +70,7 @@ async fn stop_one(
     };
 
     if let (Some(container), None, false) = (container, begun, whole.is_zero()) {
-        pre_stop(round, kill, container, whole).await;
+        pre_stop(pod_sync, kill, container, whole).await;
     }
 
     let turn = join_all(
@@ -81,20 +81,22 @@ async fn stop_one(
     );
 
     // A container that takes too long does not prolong the life of those that wait for it.
-    let _ = round.unless_cancelled(tokio::time::timeout(left(), turn)).await;
+    let _ = pod_sync
+        .unless_cancelled(tokio::time::timeout(left(), turn))
+        .await;
 
-    if round.cancelled.is_cancelled() {
+    if pod_sync.cancelled.is_cancelled() {
         return Ok(());
     }
 
-    let stop = round
-        .shared
+    let stop = pod_sync
+        .context
         .runtime
         .stop_container(kill.id.clone(), left().max(GRACE_MIN));
 
-    match round.unless_cancelled(stop).await {
+    match pod_sync.unless_cancelled(stop).await {
         Some(Err(error)) if !error.is_not_found() => {
-            tracing::warn!(pod = spec::full_name(&round.pod), %error, "failed to stop container");
+            tracing::warn!(pod = spec::full_name(&pod_sync.pod), %error, "failed to stop container");
             Err(ActionFailed)
         }
         _ => Ok(()),
@@ -102,7 +104,7 @@ async fn stop_one(
 }
 
 /// Runs the preStop hook of a container, if it has one, for at most `limit`.
-async fn pre_stop(round: &PodSync, kill: &ContainerToKill, container: &Container, limit: Duration) {
+async fn pre_stop(pod_sync: &PodSync, kill: &ContainerToKill, container: &Container, limit: Duration) {
     let Some(hook) = container
         .lifecycle
         .as_ref()
@@ -111,32 +113,32 @@ async fn pre_stop(round: &PodSync, kill: &ContainerToKill, container: &Container
         return;
     };
 
-    let ips = round
+    let ips = pod_sync
         .observed
         .sandboxes
         .first()
         .map(|sandbox| sandbox.ips.clone())
         .unwrap_or_default();
 
-    let downward_values = round.shared.downward_values(&round.pod, &ips);
+    let downward_values = pod_sync.context.downward_values(&pod_sync.pod, &ips);
 
     let subject = ProbedContainer {
-        runtime: std::sync::Arc::clone(&round.shared.runtime),
+        runtime: std::sync::Arc::clone(&pod_sync.context.runtime),
         id: kill.id.clone(),
         container: container.clone(),
         pod_ip: downward_values.pod_ips.first().cloned().unwrap_or_default(),
     };
 
     let run = tokio::time::timeout(limit, subject.hook(hook, limit));
-    let recorder = &round.shared.recorder;
+    let recorder = &pod_sync.context.recorder;
 
-    match round.unless_cancelled(run).await {
+    match pod_sync.unless_cancelled(run).await {
         Some(Ok(Err(error))) => {
-            tracing::debug!(pod = spec::full_name(&round.pod), error, "preStop hook failed");
+            tracing::debug!(pod = spec::full_name(&pod_sync.pod), error, "preStop hook failed");
             let message = "PreStopHook failed";
 
             recorder.container(
-                &round.pod,
+                &pod_sync.pod,
                 &kill.name,
                 EventType::Warning,
                 "FailedPreStopHook",
@@ -144,7 +146,12 @@ async fn pre_stop(round: &PodSync, kill: &ContainerToKill, container: &Container
             );
         }
         Some(Ok(Ok(Some(warning)))) => {
-            recorder.pod(&round.pod, EventType::Warning, "LifecycleHTTPFallback", warning);
+            recorder.pod(
+                &pod_sync.pod,
+                EventType::Warning,
+                "LifecycleHTTPFallback",
+                warning,
+            );
         }
         _ => {}
     }

@@ -42,7 +42,7 @@ struct PodWorkerHandle {
 }
 
 struct Supervisor {
-    shared: Arc<AgentContext>,
+    context: Arc<AgentContext>,
     pods: PodTable,
     handles: HashMap<String, PodWorkerHandle>,
     resizes: PendingResizes,
@@ -70,18 +70,18 @@ pub struct SupervisorSources {
 
 /// Runs until `shutdown`.
 pub async fn run(
-    shared: Arc<AgentContext>,
+    context: Arc<AgentContext>,
     pods: PodTable,
     sources: SupervisorSources,
     shutdown: CancellationToken,
 ) {
-    let own = format!("spec.nodeName={}", shared.options.node_name);
+    let own = format!("spec.nodeName={}", context.options.node_name);
     let source = WatchSource::all(&ResourceType::of::<Pod>()).fields(&own);
-    let mut events = TypedWatcher::<Pod>::new(shared.objects.client().clone(), source);
-    let mut changes = changes::follow(Arc::clone(&shared), shutdown.clone());
+    let mut events = TypedWatcher::<Pod>::new(context.objects.client().clone(), source);
+    let mut changes = changes::follow(Arc::clone(&context), shutdown.clone());
 
     let mut supervisor = Supervisor {
-        shared,
+        context,
         pods,
         handles: HashMap::new(),
         resizes: PendingResizes::default(),
@@ -239,7 +239,7 @@ impl Supervisor {
         let victims = admitted.unwrap_or_default();
 
         if let Some(refused) = &refused {
-            self.shared.recorder.pod(
+            self.context.recorder.pod(
                 &pod,
                 EventType::Warning,
                 &refused.reason.to_string(),
@@ -274,10 +274,10 @@ impl Supervisor {
                 continue;
             };
 
-            let recorder = &self.shared.recorder;
+            let recorder = &self.context.recorder;
 
-            if grant::is_pinned(&self.shared, &wanted)
-                || grant::is_pinned(&self.shared, &handle.desired.borrow().pod)
+            if grant::is_pinned(&self.context, &wanted)
+                || grant::is_pinned(&self.context, &handle.desired.borrow().pod)
             {
                 let message = "a pod with exclusive CPUs or memory cannot be resized; replace it".to_owned();
 
@@ -326,7 +326,7 @@ impl Supervisor {
         }
 
         let strict_groups = self
-            .shared
+            .context
             .support
             .read()
             .expect("no panic while held")
@@ -338,12 +338,12 @@ impl Supervisor {
         };
 
         if let Some(refusal) =
-            features::refusal(pod, supported).or_else(|| self.shared.node_pressure.borrow().refusal(pod))
+            features::refusal(pod, supported).or_else(|| self.context.node_pressure.borrow().refusal(pod))
         {
             return Err(refusal);
         }
 
-        admission::admit_sysctls(pod, &self.shared.options.kubelet.allowed_unsafe_sysctls)?;
+        admission::admit_sysctls(pod, &self.context.options.kubelet.allowed_unsafe_sysctls)?;
         self.admit_affinity(pod)?;
 
         self.fits(pod)
@@ -382,9 +382,9 @@ impl Supervisor {
 
     fn capacity(&self) -> NodeCapacity {
         NodeCapacity {
-            cpu: self.shared.facts.allocatable_cpu().into(),
-            memory: self.shared.facts.allocatable_memory().into(),
-            pods: self.shared.options.max_pods as usize,
+            cpu: self.context.facts.allocatable_cpu().into(),
+            memory: self.context.facts.allocatable_memory().into(),
+            pods: self.context.options.max_pods as usize,
         }
     }
 
@@ -426,7 +426,7 @@ impl Supervisor {
         };
 
         let inputs = PodWorkerInputs {
-            shared: Arc::clone(&self.shared),
+            context: Arc::clone(&self.context),
             desired: receiver,
             wake: Arc::clone(&handle.wake),
             observation,
@@ -467,7 +467,7 @@ impl Supervisor {
         assert!(handle.is_some(), "a worker ends only once");
 
         self.sweep
-            .after_worker(&self.shared.options.pod_dir(uid), Instant::now());
+            .after_worker(&self.context.options.pod_dir(uid), Instant::now());
 
         self.pods
             .entries
@@ -530,9 +530,9 @@ impl Supervisor {
             .collect();
 
         // After a failure, the next list of the runtime finds them.
-        let label = (NODE_LABEL.to_owned(), self.shared.options.node_name.clone());
+        let label = (NODE_LABEL.to_owned(), self.context.options.node_name.clone());
 
-        if let Ok(inventory) = self.shared.runtime.inventory(label).await {
+        if let Ok(inventory) = self.context.runtime.inventory(label).await {
             self.adopt_orphans(&inventory, &known);
         }
     }
@@ -544,7 +544,7 @@ impl Supervisor {
         let mut uids: BTreeSet<String> = all.filter_map(|all| all.get(labels::POD_UID).cloned()).collect();
 
         if self.sweep.take_due(Instant::now()) {
-            uids.extend(cleanup::owners(&self.shared.options));
+            uids.extend(cleanup::owners(&self.context.options));
         }
 
         uids.retain(|uid| {

@@ -1,8 +1,8 @@
 //! The worker of one pod: observe, plan, act, report, wait.
 //!
-//! The worker itself waits for the runtime only while it observes. A separate task, the [`Round`], executes the
-//! actions, one round at a time, while the worker continues to observe and report. If the goal changes, the worker
-//! cancels the round.
+//! The worker itself waits for the runtime only while it observes. A separate task, the [`PodSync`], executes the
+//! actions, one sync at a time, while the worker continues to observe and report. If the goal changes, the worker
+//! cancels the sync.
 
 mod probes;
 
@@ -43,7 +43,7 @@ use crate::probe::task::{ProbeVerdict, ProbeWorker};
 const COMPONENT: &str = "pod-worker";
 /// Longest time between two plans; upstream's period.
 const RESYNC: Duration = Duration::from_secs(60);
-/// Pause after a failed observation or round.
+/// Pause after a failed observation or sync.
 const PAUSE: SignedDuration = SignedDuration::from_secs(2);
 /// How long the status stays as it was while a container is replaced by one with a new image. Upstream reports nothing in
 /// between either, and clients rely on a pod without readiness probes staying ready.
@@ -52,7 +52,7 @@ const REPLACEMENT_MAX: SignedDuration = SignedDuration::from_secs(15);
 /// The inputs of a worker, from the supervisor.
 #[derive(Clone)]
 pub struct PodWorkerInputs {
-    pub shared: Arc<AgentContext>,
+    pub context: Arc<AgentContext>,
     pub desired: watch::Receiver<DesiredPod>,
     /// Notified when the pod's state in the runtime may have changed.
     pub wake: Arc<Notify>,
@@ -63,26 +63,22 @@ pub struct PodWorkerInputs {
 }
 
 struct PodWorker {
-    shared: Arc<AgentContext>,
+    context: Arc<AgentContext>,
     desired: watch::Receiver<DesiredPod>,
     wake: Arc<Notify>,
     observation: watch::Sender<PodObservation>,
-    memory: WorkerState,
+    worker_state: WorkerState,
     observed: Arc<RuntimePod>,
     cache: RuntimeStatusCache,
     status: PodStatus,
-    round: Option<ActiveSync>,
+    active_sync: Option<ActiveSync>,
     goal: PodGoal,
     /// Generation of the specification that the last plan was made for.
     generation: Option<i64>,
-    updates: (
-        mpsc::UnboundedSender<WorkerUpdate>,
-        mpsc::UnboundedReceiver<WorkerUpdate>,
-    ),
-    verdicts: (
-        mpsc::UnboundedSender<ProbeVerdict>,
-        mpsc::UnboundedReceiver<ProbeVerdict>,
-    ),
+    update_sender: mpsc::UnboundedSender<WorkerUpdate>,
+    updates: mpsc::UnboundedReceiver<WorkerUpdate>,
+    verdict_sender: mpsc::UnboundedSender<ProbeVerdict>,
+    verdicts: mpsc::UnboundedReceiver<ProbeVerdict>,
     probes: BTreeMap<(String, ProbeType), ProbeWorker>,
     refresher: VolumeRefresher,
     device_health: hardware::health::DeviceHealthWatch,
@@ -90,12 +86,12 @@ struct PodWorker {
     /// When this worker began.
     began: Instant,
     hold_until: Option<Timestamp>,
-    /// Number of rounds in a row that have panicked.
+    /// Number of syncs in a row that have panicked.
     panics: u32,
     shutdown: CancellationToken,
 }
 
-/// A round in progress.
+/// A sync in progress.
 struct ActiveSync {
     /// The result is `None` after a panic.
     handle: JoinHandle<Option<Result<(), ActionFailed>>>,
@@ -108,7 +104,7 @@ struct ActiveSync {
     silent_until: Option<Timestamp>,
 }
 
-/// No round outlives its worker, so that two rounds never act on one pod.
+/// No sync outlives its worker, so that two syncs never act on one pod.
 impl Drop for ActiveSync {
     fn drop(&mut self) {
         self.cancelled.cancel();
@@ -117,7 +113,7 @@ impl Drop for ActiveSync {
 
 /// Runs one pod until nothing of it remains or the agent stops.
 ///
-/// A failed assertion ends the worker but not the agent: a new worker continues without the memory of the old one, as after
+/// A failed assertion ends the worker but not the agent: a new worker continues without the state of the old one, as after
 /// a restart of the agent.
 pub async fn run(inputs: PodWorkerInputs) {
     if let Some(predecessor) = &inputs.predecessor {
@@ -130,18 +126,20 @@ pub async fn run(inputs: PodWorkerInputs) {
     let name = spec::full_name(&inputs.desired.borrow().pod);
     let mut attempts = PanicBackoff::of(COMPONENT);
 
-    while attempts
-        .run(&name, Box::pin(run_worker(inputs.clone())))
-        .await
-        .is_none()
-        && !inputs.shutdown.is_cancelled()
-    {}
+    loop {
+        let outcome = attempts.run(&name, Box::pin(run_worker(inputs.clone()))).await;
+        let has_panicked = outcome.is_none();
+
+        if !has_panicked || inputs.shutdown.is_cancelled() {
+            return;
+        }
+    }
 }
 
 async fn run_worker(inputs: PodWorkerInputs) {
     let pod = Arc::clone(&inputs.desired.borrow().pod);
     let stored = pod.status.clone().unwrap_or_default();
-    let memory = worker_state::seed(&pod, &stored);
+    let worker_state = worker_state::seed(&pod, &stored);
 
     let report = PodStatusReport {
         stored: stored.clone(),
@@ -149,31 +147,36 @@ async fn run_worker(inputs: PodWorkerInputs) {
     };
 
     let (reports, receiver) = watch::channel(report);
-    let client = inputs.shared.objects.client().clone();
+    let client = inputs.context.objects.client().clone();
 
     tokio::spawn(panics::retrying("pod-status", move || {
         report::run(client.clone(), Arc::clone(&pod), receiver.clone())
     }));
 
     let device_health =
-        hardware::health::DeviceHealthWatch::new(&inputs.shared, &inputs.desired.borrow().pod);
+        hardware::health::DeviceHealthWatch::new(&inputs.context, &inputs.desired.borrow().pod);
+
+    let (update_sender, updates) = mpsc::unbounded_channel();
+    let (verdict_sender, verdicts) = mpsc::unbounded_channel();
 
     let worker = PodWorker {
         device_health,
-        refresher: VolumeRefresher::new(&inputs.shared, &inputs.desired),
-        memory,
-        shared: inputs.shared,
+        refresher: VolumeRefresher::new(&inputs.context, &inputs.desired),
+        worker_state,
+        context: inputs.context,
         desired: inputs.desired,
         wake: inputs.wake,
         observation: inputs.observation,
         observed: Arc::default(),
         cache: RuntimeStatusCache::default(),
         status: stored,
-        round: None,
+        active_sync: None,
         goal: PodGoal::Run,
         generation: None,
-        updates: mpsc::unbounded_channel(),
-        verdicts: mpsc::unbounded_channel(),
+        update_sender,
+        updates,
+        verdict_sender,
+        verdicts,
         probes: BTreeMap::new(),
         reports,
         began: Instant::now(),
@@ -187,18 +190,56 @@ async fn run_worker(inputs: PodWorkerInputs) {
 
 /// Whether a running container has a new image, and no probe decides about the readiness of the pod.
 fn replaces_unprobed(pod: &Pod, observed: &RuntimePod) -> bool {
-    let containers = || {
-        spec::main_containers(pod)
-            .iter()
-            .chain(spec::init_containers(pod))
-    };
+    let main_containers = spec::main_containers(pod);
+    let mut containers = main_containers.iter().chain(spec::init_containers(pod));
 
-    containers().all(|container| container.readiness_probe.is_none())
-        && spec::main_containers(pod).iter().any(|container| {
-            observed
-                .latest(&container.name)
-                .is_some_and(|latest| latest.is_running() && latest.is_outdated(container))
-        })
+    if containers.any(|container| container.readiness_probe.is_some()) {
+        return false;
+    }
+
+    main_containers.iter().any(|container| {
+        let latest = observed.latest(&container.name);
+        latest.is_some_and(|latest| latest.is_running() && latest.is_outdated(container))
+    })
+}
+
+/// Returns the reason why the pod fails whatever its containers do. The first reason that applies wins.
+fn forced_failure(
+    desired: &DesiredPod,
+    worker_state: &WorkerState,
+    status: &PodStatus,
+    now: Timestamp,
+) -> Option<PodFailure> {
+    if let Some(refusal) = &desired.refused {
+        return Some(refusal.clone());
+    }
+
+    if let Some(ending) = &desired.ending {
+        return Some(ending.why.clone());
+    }
+
+    if worker_state.is_misplaced {
+        return Some(termination::misplaced());
+    }
+
+    if let Some(message) = &worker_state.attach_limit {
+        return Some(termination::attach_limit(message));
+    }
+
+    overdue(&desired.pod, status, now)
+}
+
+fn has_ended(status: &PodStatus) -> bool {
+    matches!(status.phase.as_deref(), Some("Succeeded" | "Failed"))
+}
+
+/// How far the end of a pod has come.
+#[derive(Clone, Copy)]
+struct EndProgress {
+    /// No container will start again.
+    ending: bool,
+    /// See [`PodSyncPlan::stopped`].
+    stopped: bool,
 }
 
 /// The reason why the worker continues.
@@ -222,13 +263,13 @@ impl PodWorker {
             if stale {
                 let pod = Arc::clone(&self.desired.borrow().pod);
 
-                match observe(&self.shared, &pod, &mut self.cache).await {
+                match observe(&self.context, &pod, &mut self.cache).await {
                     Ok(observed) => {
                         stale = false;
                         self.observed = Arc::new(observed);
                         let known = Arc::clone(&self.observed);
 
-                        self.memory
+                        self.worker_state
                             .keep_only(|id| known.containers.iter().any(|container| container.id == id));
                     }
                     Err(error) => {
@@ -244,7 +285,7 @@ impl PodWorker {
                 self.decide()
             };
 
-            if plan.forgotten && self.round.is_none() {
+            if plan.forgotten && self.active_sync.is_none() {
                 // Boxed, so that a waiting worker does not hold the memory of all actions.
                 Box::pin(self.finish(plan.actions)).await;
                 return;
@@ -266,29 +307,29 @@ impl PodWorker {
                     stale |= self.hold_until.is_some();
                 }
                 WakeReason::SyncFinished(result) => {
-                    if let Some(round) = self.round.take() {
-                        self.shared
+                    if let Some(active_sync) = self.active_sync.take() {
+                        self.context
                             .options
                             .metrics
-                            .worked(round.work, round.began.elapsed());
+                            .worked(active_sync.work, active_sync.began.elapsed());
                     }
 
-                    self.memory.starting.clear();
+                    self.worker_state.starting.clear();
                     stale = true;
-                    self.after_round(result);
+                    self.after_sync(result);
                 }
             }
 
-            while let Ok(update) = self.updates.1.try_recv() {
+            while let Ok(update) = self.updates.try_recv() {
                 stale |= self.on_update(update);
             }
         }
     }
 
-    /// Returns whether to observe the runtime. A started container is reported at once, not only at the end of the round.
+    /// Returns whether to observe the runtime. A started container is reported at once, not only at the end of the sync.
     fn on_update(&mut self, update: WorkerUpdate) -> bool {
         let is_start = matches!(update, WorkerUpdate::Waiting(..) | WorkerUpdate::InHook(..));
-        update.apply(&mut self.memory);
+        update.apply(&mut self.worker_state);
         is_start
     }
 
@@ -300,31 +341,28 @@ impl PodWorker {
         if desired.pod.metadata.generation != self.generation {
             // The specification has changed, for example an image that could not be pulled.
             self.generation = desired.pod.metadata.generation;
-            self.memory.retry_at.clear();
+            self.worker_state.retry_at.clear();
         }
 
         status::adopt_final_phase(&mut self.status, &desired.pod);
 
-        let forced = desired
-            .refused
-            .clone()
-            .or_else(|| Some(desired.ending.as_ref()?.why.clone()));
-
-        let forced = forced.or_else(|| self.memory.is_misplaced.then(termination::misplaced));
-        let forced = forced.or_else(|| self.memory.attach_limit.as_deref().map(termination::attach_limit));
-        let forced = forced.or_else(|| overdue(&desired.pod, &self.status, now));
+        let forced = forced_failure(&desired, &self.worker_state, &self.status, now);
         let deleting = desired.removed || spec::is_deleting(&desired.pod);
-        let ended = |status: &PodStatus| matches!(status.phase.as_deref(), Some("Succeeded" | "Failed"));
-        let ending = deleting || forced.is_some() || ended(&self.status);
-        let first = self.status_now(&desired, forced.as_ref(), ending, false, now);
+        let ending = deleting || forced.is_some() || has_ended(&self.status);
 
-        let goal = match (
-            desired.removed,
-            deleting || forced.is_some() || ended(&first) || ended(&self.status),
-        ) {
-            (true, _) => PodGoal::Forget,
-            (false, true) => PodGoal::Stop,
-            (false, false) => PodGoal::Run,
+        // The goal depends on the phase, and the reported status depends on the plan. The status is therefore computed twice.
+        let progress = EndProgress {
+            ending,
+            stopped: false,
+        };
+        let provisional = self.status_now(&desired, forced.as_ref(), progress, now);
+
+        let goal = if desired.removed {
+            PodGoal::Forget
+        } else if ending || has_ended(&provisional) {
+            PodGoal::Stop
+        } else {
+            PodGoal::Run
         };
 
         assert!(
@@ -333,45 +371,57 @@ impl PodWorker {
         );
 
         debug_assert!(
-            goal != PodGoal::Run || !self.memory.torn_down,
+            goal != PodGoal::Run || !self.worker_state.torn_down,
             "a pod that should run has not been torn down"
         );
 
         self.goal = goal;
 
         self.refresher
-            .set_running(goal == PodGoal::Run && self.memory.volumes.are_ready(&desired.pod));
+            .set_running(goal == PodGoal::Run && self.worker_state.volumes.are_ready(&desired.pod));
 
         let view = plan::PodSyncView {
             pod: &desired.pod,
             observed: &self.observed,
-            memory: &self.memory,
+            worker_state: &self.worker_state,
             goal,
             now,
         };
 
         let mut plan = plan::plan(&view);
 
-        if let Some(deadline) = deadline(&desired.pod, &first).filter(|_| goal == PodGoal::Run) {
+        if goal == PodGoal::Run
+            && let Some(deadline) = deadline(&desired.pod, &provisional)
+        {
             plan.wake(deadline);
         }
 
         self.note_held_back(&desired.pod, &plan);
-        let ending = ending || goal != PodGoal::Run;
-        let silent_until = self.round.as_ref().and_then(|round| round.silent_until);
 
-        let status = match silent_until.filter(|until| now < *until && !ending) {
-            Some(until) => {
+        let progress = EndProgress {
+            ending: ending || goal != PodGoal::Run,
+            stopped: plan.stopped,
+        };
+
+        let silent_until = self
+            .active_sync
+            .as_ref()
+            .and_then(|active_sync| active_sync.silent_until);
+
+        let status = match silent_until {
+            Some(until) if now < until && !progress.ending => {
                 plan.wake(until);
                 self.status.clone()
             }
-            None => self.status_now(&desired, forced.as_ref(), ending, plan.stopped, now),
+            _ => self.status_now(&desired, forced.as_ref(), progress, now),
         };
 
         self.sync_probes(&desired.pod, goal);
         self.report(&desired, status, plan.stopped && deleting);
-        plan.actions = self.without_what_runs(plan.actions, goal, &desired);
+
+        plan.actions = self.unless_syncing(plan.actions, goal, &desired);
         tracing::trace!(pod = spec::full_name(&desired.pod), ?goal, ?plan, "planned");
+
         plan
     }
 
@@ -379,28 +429,31 @@ impl PodWorker {
         &self,
         desired: &DesiredPod,
         forced: Option<&PodFailure>,
-        ending: bool,
-        stopped: bool,
+        progress: EndProgress,
         now: Timestamp,
     ) -> PodStatus {
-        let node_ips = self.shared.node_ips();
+        let node_ips = self.context.node_ips();
 
         let mut status = status::status(&status::PodStatusInputs {
             pod: &desired.pod,
             old: &self.status,
             observed: &self.observed,
-            memory: &self.memory,
+            worker_state: &self.worker_state,
             node_ips: &node_ips,
-            runtime_name: &self.shared.runtime_name,
+            runtime_name: &self.context.runtime_name,
             forced,
             refused: desired.refused.is_some(),
-            ending,
-            stopped,
+            ending: progress.ending,
+            stopped: progress.stopped,
             now,
         });
 
-        desired.ending.iter().for_each(|ending| ending.mark(&mut status));
-        self.device_health.report(&self.shared, &desired.pod, &mut status);
+        if let Some(ending) = &desired.ending {
+            ending.mark(&mut status);
+        }
+
+        self.device_health
+            .report(&self.context, &desired.pod, &mut status);
 
         resize::report(
             &mut status,
@@ -408,7 +461,7 @@ impl PodWorker {
                 pod: &desired.pod,
                 old: &self.status,
                 observed: &self.observed,
-                memory: &self.memory,
+                worker_state: &self.worker_state,
                 deferred: desired.deferred.as_deref(),
                 now,
             },
@@ -425,18 +478,18 @@ impl PodWorker {
                 message: message.clone(),
             };
 
-            if self.memory.waiting.get(name) == Some(&waiting) {
+            if self.worker_state.waiting.get(name) == Some(&waiting) {
                 continue;
             }
 
-            self.memory.waiting.insert(name.clone(), waiting);
+            self.worker_state.waiting.insert(name.clone(), waiting);
 
             let event = format!(
                 "Back-off restarting failed container {name} in pod {}",
                 spec::full_name(pod)
             );
 
-            self.shared
+            self.context
                 .recorder
                 .container(pod, name, EventType::Warning, "BackOff", event);
         }
@@ -451,10 +504,10 @@ impl PodWorker {
         let runs = |status: &PodStatus| status.phase.as_deref() == Some("Running");
 
         if runs(&status) && !runs(&self.status) {
-            self.shared.options.metrics.started(self.began.elapsed());
+            self.context.options.metrics.started(self.began.elapsed());
         }
 
-        self.shared.options.metrics.terminated(&self.status, &status);
+        self.context.options.metrics.terminated(&self.status, &status);
         self.status = status;
 
         self.observation.send_replace(PodObservation {
@@ -463,7 +516,7 @@ impl PodWorker {
         });
 
         // A final phase frees the devices of the pod's claims for other pods.
-        let holds_devices = !self.memory.torn_down && hardware::claims::has_any(&desired.pod);
+        let holds_devices = !self.worker_state.torn_down && hardware::claims::has_any(&desired.pod);
 
         if desired.removed || (holds_devices && spec::is_final(&self.status)) {
             return;
@@ -473,7 +526,7 @@ impl PodWorker {
         let object = desired.object.clone();
         let version = desired.pod.metadata.resource_version.clone();
 
-        let now = PodStatusReport {
+        let latest = PodStatusReport {
             object,
             status: Some(self.status.clone()),
             delete,
@@ -482,69 +535,82 @@ impl PodWorker {
         };
 
         self.reports.send_if_modified(|report| {
-            let changed = *report != now;
-            *report = now;
+            let changed = *report != latest;
+            *report = latest;
             changed
         });
     }
 
-    /// Discards the actions while a round is in progress, and cancels that round if it is obsolete.
-    fn without_what_runs(
+    /// Discards the actions while a sync is in progress, and cancels that sync if it is obsolete.
+    fn unless_syncing(
         &mut self,
         actions: Vec<PodAction>,
         goal: PodGoal,
         desired: &DesiredPod,
     ) -> Vec<PodAction> {
-        let Some(round) = &self.round else { return actions };
+        let Some(active_sync) = &self.active_sync else {
+            return actions;
+        };
 
         // An eviction also shortens the grace period of a pod that is being deleted.
         let longest = desired.ending.as_ref().map_or(i64::MAX, |ending| ending.grace);
-        let hurried = goal != PodGoal::Run && spec::grace_seconds(&desired.pod).min(longest) < round.grace;
+        let grace = spec::grace_seconds(&desired.pod).min(longest);
+        let is_hurried = goal != PodGoal::Run && grace < active_sync.grace;
+        let has_to_end = active_sync.goal == PodGoal::Run && goal != PodGoal::Run;
 
-        if round.goal != goal && round.goal == PodGoal::Run || hurried {
-            round.cancelled.cancel();
+        if has_to_end || is_hurried {
+            active_sync.cancelled.cancel();
         }
 
         Vec::new()
     }
 
-    /// Starts a round if there are actions. Returns when to plan again.
+    /// Starts a sync if there are actions. Returns when to plan again.
     fn begin(&mut self, plan: PodSyncPlan) -> Option<Timestamp> {
         let now = Timestamp::now();
         let held = self.hold_until.filter(|until| now < *until);
         self.hold_until = held;
 
-        if plan.actions.is_empty() || self.round.is_some() || held.is_some() {
+        if plan.actions.is_empty() || self.active_sync.is_some() || held.is_some() {
             return [plan.wake_at, held].into_iter().flatten().min();
         }
 
         let DesiredPod { pod, ending, .. } = self.desired.borrow().clone();
-        let pod = ending.map(|ending| ending.hurried(&pod)).unwrap_or(pod);
+
+        let pod = match ending {
+            Some(ending) => ending.hurried(&pod),
+            None => pod,
+        };
 
         assert!(
-            self.memory.starting.is_empty(),
-            "only a running round starts containers"
+            self.worker_state.starting.is_empty(),
+            "only a running sync starts containers"
         );
 
         self.note_starts(&pod, &plan.actions, now);
         let cancelled = CancellationToken::new();
 
-        let round = PodSync {
-            shared: Arc::clone(&self.shared),
+        let pod_sync = PodSync {
+            context: Arc::clone(&self.context),
             pod: Arc::clone(&pod),
             observed: Arc::clone(&self.observed),
-            memory: Arc::new(self.memory.clone()),
-            updates: self.updates.0.clone(),
+            worker_state: Arc::new(self.worker_state.clone()),
+            updates: self.update_sender.clone(),
             cancelled: cancelled.clone(),
         };
 
         let goal = self.goal;
-        let silent_until = replaces_unprobed(&pod, &self.observed).then(|| now + REPLACEMENT_MAX);
+
+        let silent_until = if replaces_unprobed(&pod, &self.observed) {
+            Some(now + REPLACEMENT_MAX)
+        } else {
+            None
+        };
 
         let handle = tokio::spawn(panics::contained(
             COMPONENT,
             spec::full_name(&pod),
-            execute::run(round, plan.actions),
+            execute::run(pod_sync, plan.actions),
         ));
 
         let work = match goal {
@@ -556,7 +622,7 @@ impl PodWorker {
         let grace = spec::grace_seconds(&pod);
         let began = Instant::now();
 
-        self.round = Some(ActiveSync {
+        self.active_sync = Some(ActiveSync {
             handle,
             cancelled,
             goal,
@@ -569,28 +635,28 @@ impl PodWorker {
         plan.wake_at
     }
 
-    /// Updates the back-off of the containers that the round starts, or whose exit makes it start all containers.
+    /// Updates the back-off of the containers that the sync starts, or whose exit makes it start all containers.
     fn note_starts(&mut self, pod: &Pod, actions: &[PodAction], now: Timestamp) {
         let observed = Arc::clone(&self.observed);
 
         for action in actions {
             match action {
                 PodAction::Start { name, .. } => {
-                    self.memory.starting.insert(name.clone());
+                    self.worker_state.starting.insert(name.clone());
 
                     let exited = observed.containers.iter().find(|container| {
                         container.name == *name && container.state == RuntimeContainerState::Exited
                     });
 
-                    exited
-                        .into_iter()
-                        .for_each(|exited| self.note_restart(pod, exited, now));
+                    if let Some(exited) = exited {
+                        self.note_restart(pod, exited, now);
+                    }
                 }
                 PodAction::Remove { id } => {
                     let sources = reset::sources(pod, &observed);
 
                     if let Some(source) = sources.into_iter().find(|source| source.id == *id)
-                        && self.memory.resets.insert(id.clone())
+                        && self.worker_state.resets.insert(id.clone())
                     {
                         self.note_restart(pod, source, now);
                     }
@@ -604,21 +670,27 @@ impl PodWorker {
         let outdated =
             spec::container(pod, &exited.name).is_some_and(|(_, container)| exited.is_outdated(&container));
 
-        let before = self.memory.restarts.remove(&exited.name).filter(|_| !outdated);
+        // The failures of another image say nothing about this one.
+        let recorded = self.worker_state.restarts.remove(&exited.name);
+        let before = if outdated { None } else { recorded };
 
-        self.memory.restarts.insert(
+        self.worker_state.restarts.insert(
             exited.name.clone(),
             RetryBackoff::next(before, exited.ended(), now),
         );
     }
 
     async fn sleep(&mut self, wake_at: Option<Timestamp>, resync: tokio::time::Instant) -> WakeReason {
-        let wait = wake_at.map(|at| std_duration(at.duration_since(Timestamp::now())));
-        let deadline = wait.map_or(resync, |wait| resync.min(tokio::time::Instant::now() + wait));
+        let mut deadline = resync;
 
-        let round = async {
-            match &mut self.round {
-                Some(round) => (&mut round.handle).await.ok().flatten(),
+        if let Some(wake_at) = wake_at {
+            let wait = std_duration(wake_at.duration_since(Timestamp::now()));
+            deadline = deadline.min(tokio::time::Instant::now() + wait);
+        }
+
+        let sync_finished = async {
+            match &mut self.active_sync {
+                Some(active_sync) => (&mut active_sync.handle).await.ok().flatten(),
                 None => std::future::pending().await,
             }
         };
@@ -627,47 +699,48 @@ impl PodWorker {
             biased;
             () = self.shutdown.cancelled() => WakeReason::Shutdown,
             changed = self.desired.changed() => if changed.is_ok() { WakeReason::Desired } else { WakeReason::Shutdown },
-            result = round => WakeReason::SyncFinished(result),
-            Some(update) = self.updates.1.recv() => WakeReason::Update(update),
-            Some(verdict) = self.verdicts.1.recv() => WakeReason::Verdict(verdict),
+            result = sync_finished => WakeReason::SyncFinished(result),
+            Some(update) = self.updates.recv() => WakeReason::Update(update),
+            Some(verdict) = self.verdicts.recv() => WakeReason::Verdict(verdict),
             () = self.wake.notified() => WakeReason::Runtime,
             () = self.device_health.changed() => WakeReason::Desired,
             () = tokio::time::sleep_until(deadline) => WakeReason::Time,
         }
     }
 
-    fn after_round(&mut self, result: Option<Result<(), ActionFailed>>) {
-        if result.is_none() {
-            self.memory.in_hook.clear();
-        }
-
-        self.panics = if result.is_none() {
-            self.panics.saturating_add(1)
-        } else {
-            0
+    fn after_sync(&mut self, result: Option<Result<(), ActionFailed>>) {
+        let Some(result) = result else {
+            // The sync has panicked, so it will not report the end of its hooks.
+            self.worker_state.in_hook.clear();
+            self.panics = self.panics.saturating_add(1);
+            self.hold_until = Some(Timestamp::now() + panics::pause(self.panics));
+            return;
         };
 
-        match result {
-            Some(Ok(())) => {}
-            Some(Err(ActionFailed)) => self.hold_until = Some(Timestamp::now() + PAUSE),
-            None => self.hold_until = Some(Timestamp::now() + panics::pause(self.panics)),
+        self.panics = 0;
+
+        if result.is_err() {
+            self.hold_until = Some(Timestamp::now() + PAUSE);
         }
     }
 
     /// Executes the last actions of the worker.
     async fn finish(self, actions: Vec<PodAction>) {
-        assert!(self.round.is_none(), "the last actions run after all others");
+        assert!(
+            self.active_sync.is_none(),
+            "the last actions run after all others"
+        );
 
-        let round = PodSync {
+        let pod_sync = PodSync {
             pod: Arc::clone(&self.desired.borrow().pod),
-            shared: self.shared,
+            context: self.context,
             observed: self.observed,
-            memory: Arc::new(self.memory),
-            updates: self.updates.0,
+            worker_state: Arc::new(self.worker_state),
+            updates: self.update_sender,
             cancelled: CancellationToken::new(),
         };
 
         // There is no next plan. Errors were logged.
-        let _ = execute::run(round, actions).await;
+        let _ = execute::run(pod_sync, actions).await;
     }
 }

@@ -42,7 +42,7 @@ pub enum VolumeSetupState {
     },
 }
 
-/// The memory of one worker.
+/// The state of one worker.
 #[derive(Debug, Clone, Default)]
 pub struct WorkerState {
     /// State of the restarts, by container name.
@@ -59,7 +59,7 @@ pub struct WorkerState {
     pub ready: BTreeMap<String, bool>,
     /// Containers that have to be restarted because of a probe, by id.
     pub unhealthy: BTreeMap<String, FailedProbe>,
-    /// Names of the containers that the current round starts. Their back-off has been checked already.
+    /// Names of the containers that the current sync starts. Their back-off has been checked already.
     pub starting: std::collections::BTreeSet<String>,
     /// Ids of the containers whose postStart hook has not ended. They are neither ready nor probed.
     pub in_hook: std::collections::BTreeSet<String>,
@@ -141,7 +141,7 @@ impl WorkerState {
 /// Restores the probe results and sizes from the last reported status, so that a restart of the agent leaves a ready pod
 /// ready.
 pub fn seed(pod: &Pod, stored: &PodStatus) -> WorkerState {
-    let mut memory = WorkerState::default();
+    let mut worker_state = WorkerState::default();
 
     for status in spec::container_statuses(stored) {
         let id = status
@@ -153,19 +153,19 @@ pub fn seed(pod: &Pod, stored: &PodStatus) -> WorkerState {
         let Some(id) = id else { continue };
 
         if status.started == Some(true) {
-            memory.started.insert(id.clone(), true);
+            worker_state.started.insert(id.clone(), true);
         }
 
         if status.resources.is_some() {
-            memory
+            worker_state
                 .sizes
                 .insert(id.clone(), resources::amounts(pod, status.resources.as_ref()));
         }
 
         if status.ready {
-            memory.ready.insert(id, true);
+            worker_state.ready.insert(id, true);
         }
     }
 
-    memory
+    worker_state
 }

@@ -15,25 +15,30 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
 /// Resolves a port that is given as a number, or as a name in the container's specification.
 pub fn port(port: &IntOrString, container: &Container) -> Result<u16, String> {
-    let number = match port {
-        IntOrString::Int(number) => Some(*number),
-        IntOrString::String(name) => {
-            let ports = container.ports.iter().flatten();
-            let mut named = ports.filter(|port| port.name.as_deref() == Some(name));
-
-            named
-                .next()
-                .map(|port| port.container_port)
-                .or_else(|| name.parse().ok())
+    match port {
+        IntOrString::Int(number) => {
+            valid_port(*number).ok_or_else(|| format!("invalid port number: {number}"))
         }
-    };
+        IntOrString::String(name) => {
+            named_port(name, container).ok_or_else(|| format!("couldn't find port: {name:?}"))
+        }
+    }
+}
 
-    let number = number
-        .and_then(|number| u16::try_from(number).ok())
-        .filter(|number| *number > 0);
+/// A name that no port of the container has may be a number in quotes.
+fn named_port(name: &str, container: &Container) -> Option<u16> {
+    for port in container.ports.iter().flatten() {
+        if port.name.as_deref() == Some(name) {
+            return valid_port(port.container_port);
+        }
+    }
 
-    number.ok_or_else(|| match port {
-        IntOrString::Int(number) => format!("invalid port number: {number}"),
-        IntOrString::String(name) => format!("couldn't find port: {name:?}"),
-    })
+    valid_port(name.parse().ok()?)
+}
+
+fn valid_port(number: i32) -> Option<u16> {
+    match u16::try_from(number) {
+        Ok(0) | Err(_) => None,
+        Ok(port) => Some(port),
+    }
 }

@@ -43,7 +43,7 @@ pub(super) fn check(view: &PodSyncView<'_>, plan: &PodSyncPlan) {
                 );
 
                 assert!(
-                    view.memory.torn_down,
+                    view.worker_state.torn_down,
                     "directories are removed only after the volumes are unmounted"
                 );
             }
@@ -79,7 +79,7 @@ pub(super) fn check(view: &PodSyncView<'_>, plan: &PodSyncPlan) {
 /// Checks one action against the actions that come `before` it in the plan.
 fn check_order(view: &PodSyncView<'_>, before: &[PodAction], action: &PodAction) {
     let observed = view.observed;
-    let has_volumes = matches!(view.memory.volumes, VolumeSetupState::Ready { .. });
+    let has_volumes = matches!(view.worker_state.volumes, VolumeSetupState::Ready { .. });
 
     match action {
         PodAction::RunSandbox { .. } => {

@@ -33,8 +33,8 @@ impl Supervisor {
             .filter(is_new)
             .any(|pod| self.selects(pod, &self.node_labels()).is_err())
         {
-            let node = sync::get(&self.shared).await.ok();
-            node.iter().for_each(|node| note_taints(&self.shared, node));
+            let node = sync::get(&self.context).await.ok();
+            node.iter().for_each(|node| note_taints(&self.context, node));
             self.fresh_labels = node.map(|node| node.metadata.labels.unwrap_or_default());
         }
     }
@@ -45,7 +45,7 @@ impl Supervisor {
         self.admit_storage(pod)?;
 
         match &self.fresh_labels {
-            Some(labels) if !self.shared.options.pod_dir(spec::uid(pod)).exists() => {
+            Some(labels) if !self.context.options.pod_dir(spec::uid(pod)).exists() => {
                 self.selects(pod, labels)
             }
             _ => Ok(()),
@@ -54,22 +54,23 @@ impl Supervisor {
 
     /// Accepts a critical pod, and one whose directory shows that an earlier agent has accepted it.
     fn admit_storage(&self, pod: &Pod) -> Result<(), PodFailure> {
-        if self.shared.options.pod_dir(spec::uid(pod)).exists() || crate::model::resources::is_critical(pod) {
+        if self.context.options.pod_dir(spec::uid(pod)).exists() || crate::model::resources::is_critical(pod)
+        {
             return Ok(());
         }
 
-        admission::admit_storage(pod, &self.others(pod), &self.shared.facts)
+        admission::admit_storage(pod, &self.others(pod), &self.context.facts)
     }
 
     fn selects(&self, pod: &Pod, labels: &NodeLabels) -> Result<(), PodFailure> {
         admission::admit_affinity(
             pod,
             NodeIdentity {
-                name: &self.shared.options.node_name,
+                name: &self.context.options.node_name,
                 labels,
             },
         )?;
 
-        admission::admit_taints(pod, &self.shared.node_pressure.borrow().taints)
+        admission::admit_taints(pod, &self.context.node_pressure.borrow().taints)
     }
 }

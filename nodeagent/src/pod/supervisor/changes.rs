@@ -39,19 +39,19 @@ pub enum RuntimeChange {
 pub type RuntimeStates<'a> = BTreeSet<(&'a str, RuntimeContainerState)>;
 
 /// Reports changes until `shutdown`.
-pub fn follow(shared: Arc<AgentContext>, shutdown: CancellationToken) -> mpsc::Receiver<RuntimeChange> {
+pub fn follow(context: Arc<AgentContext>, shutdown: CancellationToken) -> mpsc::Receiver<RuntimeChange> {
     let (sender, receiver) = mpsc::channel(1);
 
     tokio::spawn(panics::retrying("runtime-list", move || {
-        let shared = Arc::clone(&shared);
+        let context = Arc::clone(&context);
         let sender = sender.clone();
         let shutdown = shutdown.clone();
 
         async move {
             tokio::select! {
                 () = shutdown.cancelled() => {}
-                () = report_lists(&shared, &sender) => {}
-                () = report_ends(&shared, &sender) => {}
+                () = report_lists(&context, &sender) => {}
+                () = report_ends(&context, &sender) => {}
             }
         }
     }));
@@ -59,9 +59,9 @@ pub fn follow(shared: Arc<AgentContext>, shutdown: CancellationToken) -> mpsc::R
     receiver
 }
 
-async fn report_ends(shared: &AgentContext, sender: &mpsc::Sender<RuntimeChange>) {
+async fn report_ends(context: &AgentContext, sender: &mpsc::Sender<RuntimeChange>) {
     loop {
-        let id = shared.runtime.ended().await;
+        let id = context.runtime.ended().await;
         let sender = sender.clone();
 
         tokio::spawn(async move {
@@ -75,18 +75,18 @@ async fn report_ends(shared: &AgentContext, sender: &mpsc::Sender<RuntimeChange>
     }
 }
 
-async fn report_lists(shared: &AgentContext, sender: &mpsc::Sender<RuntimeChange>) {
+async fn report_lists(context: &AgentContext, sender: &mpsc::Sender<RuntimeChange>) {
     /// Time between two lists while no event is lost.
     const PERIOD: Duration = Duration::from_secs(30);
-    let label = (NODE_LABEL.to_owned(), shared.options.node_name.clone());
+    let label = (NODE_LABEL.to_owned(), context.options.node_name.clone());
     let mut pauses = PAUSES[1..].iter().copied();
 
     loop {
         let began = Instant::now();
 
-        match shared.runtime.inventory(label.clone()).await {
+        match context.runtime.inventory(label.clone()).await {
             Ok(inventory) => {
-                shared.options.metrics.listed(began.elapsed());
+                context.options.metrics.listed(began.elapsed());
 
                 if sender.send(RuntimeChange::Listed(inventory)).await.is_err() {
                     return;
@@ -95,7 +95,7 @@ async fn report_lists(shared: &AgentContext, sender: &mpsc::Sender<RuntimeChange
             Err(error) => tracing::debug!(%error, "failed to list sandboxes and containers"),
         }
 
-        if tokio::time::timeout(pauses.next().unwrap_or(PERIOD), shared.runtime.changed())
+        if tokio::time::timeout(pauses.next().unwrap_or(PERIOD), context.runtime.changed())
             .await
             .is_ok()
         {

@@ -64,7 +64,7 @@ impl Supervisor {
                 message: preemption::MESSAGE.to_owned(),
             };
 
-            self.shared.recorder.pod(
+            self.context.recorder.pod(
                 pod,
                 EventType::Warning,
                 &why.reason.to_string(),

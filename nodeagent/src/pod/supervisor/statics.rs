@@ -49,7 +49,7 @@ impl Supervisor {
         };
 
         if let Some(refused) = &refused {
-            self.shared.recorder.pod(
+            self.context.recorder.pod(
                 &pod,
                 EventType::Warning,
                 &refused.reason.to_string(),
@@ -136,7 +136,7 @@ impl Supervisor {
             .clone()
             .or_else(|| self.sources.labels.borrow().clone());
 
-        known.unwrap_or_else(|| object::own_labels(&self.shared.options, &self.shared.facts))
+        known.unwrap_or_else(|| object::own_labels(&self.context.options, &self.context.facts))
     }
 }
 

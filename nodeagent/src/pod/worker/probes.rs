@@ -22,17 +22,17 @@ impl PodWorker {
 
         match (kind, good) {
             (ProbeType::Readiness, _) => {
-                self.memory.ready.insert(id, good);
+                self.worker_state.ready.insert(id, good);
             }
             (ProbeType::Startup, true) => {
-                self.memory.started.insert(id, true);
+                self.worker_state.started.insert(id, true);
             }
             (ProbeType::Startup, false) => {
-                self.memory.unhealthy.insert(id, FailedProbe::Startup);
+                self.worker_state.unhealthy.insert(id, FailedProbe::Startup);
             }
             (ProbeType::Liveness, true) => {}
             (ProbeType::Liveness, false) => {
-                self.memory.unhealthy.insert(id, FailedProbe::Liveness);
+                self.worker_state.unhealthy.insert(id, FailedProbe::Liveness);
             }
         }
     }
@@ -49,7 +49,7 @@ impl PodWorker {
         self.probes.retain(|(id, kind), _| is_due(id, *kind));
 
         for ((id, kind), task) in &mut self.probes {
-            if *kind == ProbeType::Readiness && self.memory.ready.get(id) != Some(&true) {
+            if *kind == ProbeType::Readiness && self.worker_state.ready.get(id) != Some(&true) {
                 task.on_pod(pod);
             }
         }
@@ -62,13 +62,13 @@ impl PodWorker {
             let container = container.as_ref();
 
             if matches!(role, spec::ContainerType::Init | spec::ContainerType::Ephemeral)
-                || self.memory.in_hook.contains(&running.id)
+                || self.worker_state.in_hook.contains(&running.id)
             {
                 continue;
             }
 
-            let started =
-                container.startup_probe.is_none() || self.memory.started.get(&running.id) == Some(&true);
+            let started = container.startup_probe.is_none()
+                || self.worker_state.started.get(&running.id) == Some(&true);
 
             for kind in ProbeType::ALL {
                 let Some(question) = kind.of(container) else {
@@ -108,12 +108,12 @@ impl PodWorker {
             .map(|sandbox| sandbox.ips.clone())
             .unwrap_or_default();
 
-        let downward_values = self.shared.downward_values(pod, &ips);
+        let downward_values = self.context.downward_values(pod, &ips);
 
         probe::task::spawn(ProbeWorkerInputs {
             pod: Arc::clone(pod),
             subject: ProbedContainer {
-                runtime: Arc::clone(&self.shared.runtime),
+                runtime: Arc::clone(&self.context.runtime),
                 id: running.id.clone(),
                 container: container.clone(),
                 pod_ip: downward_values.pod_ips.first().cloned().unwrap_or_default(),
@@ -125,10 +125,10 @@ impl PodWorker {
                 .duration_since(running.created)
                 .unsigned_abs()
                 > self.began.elapsed(),
-            recorder: self.shared.recorder.clone(),
-            verdicts: self.verdicts.0.clone(),
-            results: self.shared.options.metrics.probe(pod, &container.name, kind),
-            pauses: self.shared.pauses.clone(),
+            recorder: self.context.recorder.clone(),
+            verdicts: self.verdict_sender.clone(),
+            results: self.context.options.metrics.probe(pod, &container.name, kind),
+            pauses: self.context.pauses.clone(),
         })
     }
 }
