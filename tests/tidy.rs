@@ -1,5 +1,5 @@
-//! The repository rules that a program can check: which crate may depend on which, what pure code must not use, sizes,
-//! and (in `tidy/`) unused dependencies and names in the documentation.
+//! The repository rules that a program can check: which crate may depend on which, what pure code must not use,
+//! and (in `tidy/`) the layout of the code, unused dependencies and names in the documentation.
 //!
 //! Only `UPDATE=1` changes a file. A rule is a table row or a short function with its reason. A comment in a checked
 //! file cannot switch a rule off.
@@ -10,18 +10,24 @@ mod advisories;
 mod commands;
 #[path = "tidy/docs.rs"]
 mod docs;
+#[path = "tidy/durable_files.rs"]
+mod durable_files;
 #[path = "tidy/field_paths.rs"]
 mod field_paths;
 #[path = "tidy/imports.rs"]
 mod imports;
 #[path = "tidy/language.rs"]
 mod language;
+#[path = "tidy/layout.rs"]
+mod layout;
 #[path = "tidy/ledger.rs"]
 mod ledger;
 #[path = "tidy/limits.rs"]
 mod limits;
 #[path = "tidy/manifests.rs"]
 mod manifests;
+#[path = "tidy/names.rs"]
+mod names;
 #[path = "tidy/pod_fields.rs"]
 mod pod_fields;
 #[path = "tidy/shell.rs"]
@@ -31,22 +37,19 @@ mod upstream;
 #[path = "tidy/version.rs"]
 mod version;
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-
-const FILE_LINES_MAX: usize = 600;
-const FUNCTION_LINES_MAX: usize = 70;
 
 /// The crates of this workspace that each crate may depend on. The missing entries are what the table is for: controllers,
 /// nodeagent and netproxy are ordinary clients of the API, and the state machine `mvcc` does not depend on the log. Only
 /// the binary depends on `ops/local` and `ops/migrate`, and no component depends on a crate in `ops/`.
-const EDGES: [(&str, &[&str]); 45] = [
+const EDGES: [(&str, &[&str]); 46] = [
     ("proto", &[]),
     ("lib/allocator", &[]),
     ("lib/api-objects", &["json-tree", "values"]),
-    ("lib/command", &["json-tree"]),
+    ("lib/command", &["durable", "json-tree"]),
     ("lib/cron", &["values"]),
     ("lib/dialer", &["values"]),
+    ("lib/durable", &[]),
     ("lib/json-tree", &[]),
     ("proto/k8s", &[]),
     ("lib/panics", &["values"]),
@@ -56,7 +59,7 @@ const EDGES: [(&str, &[&str]); 45] = [
     ("lib/values", &["json-tree"]),
     ("lib/volume-data", &["api-objects"]),
     ("raft-store/mvcc", &["proto"]),
-    ("raft-store", &["listener", "proto", "mvcc", "values"]),
+    ("raft-store", &["durable", "listener", "mvcc", "proto", "values"]),
     ("apiserver/schema", &["json-tree", "k8s", "values"]),
     ("apiserver/cel", &["json-tree", "values"]),
     (
@@ -75,7 +78,10 @@ const EDGES: [(&str, &[&str]); 45] = [
         "apiserver/restoration",
         &["json-tree", "api-objects", "cron", "kinds", "mvcc", "values"],
     ),
-    ("apiserver/access", &["json-tree", "cel-k8s", "k8s", "values"]),
+    (
+        "apiserver/access",
+        &["cel-k8s", "durable", "json-tree", "k8s", "values"],
+    ),
     (
         "apiserver",
         &[
@@ -116,14 +122,15 @@ const EDGES: [(&str, &[&str]); 45] = [
     (
         "nodeagent",
         &[
-            "dialer",
-            "json-tree",
             "api-objects",
+            "controller-runtime",
+            "dialer",
+            "durable",
+            "json-tree",
             "k8s",
             "listener",
             "process-metrics",
             "proto",
-            "controller-runtime",
             "schema",
             "values",
             "volume-data",
@@ -131,7 +138,7 @@ const EDGES: [(&str, &[&str]); 45] = [
     ),
     (
         "netproxy",
-        &["json-tree", "listener", "controller-runtime", "values"],
+        &["controller-runtime", "durable", "json-tree", "listener", "values"],
     ),
     (
         "netproxy/acme",
@@ -156,6 +163,7 @@ const EDGES: [(&str, &[&str]); 45] = [
             "apiserver",
             "command",
             "dialer",
+            "durable",
             "json-tree",
             "raft-store",
             "restoration",
@@ -238,13 +246,14 @@ const EDGES: [(&str, &[&str]); 45] = [
             "access",
             "apiserver",
             "command",
+            "controller-runtime",
+            "durable",
             "json-tree",
             "kontiki-backup",
             "kontiki-cluster",
             "netproxy",
             "nodeagent",
             "raft-store",
-            "controller-runtime",
         ],
     ),
     ("ops/images", &["api-objects", "command", "json-tree"]),
@@ -252,6 +261,8 @@ const EDGES: [(&str, &[&str]); 45] = [
         "ops/local",
         &[
             "command",
+            "controller-runtime",
+            "durable",
             "json-tree",
             "k8s",
             "kontiki-cluster",
@@ -260,7 +271,6 @@ const EDGES: [(&str, &[&str]); 45] = [
             "listener",
             "netproxy",
             "nodeagent",
-            "controller-runtime",
             "values",
         ],
     ),
@@ -272,6 +282,7 @@ const EDGES: [(&str, &[&str]); 45] = [
             "apiserver",
             "command",
             "controllers",
+            "durable",
             "json-tree",
             "k8s",
             "kinds",
@@ -344,15 +355,17 @@ const EDGES: [(&str, &[&str]); 45] = [
             "api-objects",
             "apiserver",
             "command",
+            "controller-runtime",
             "controllers",
+            "durable",
             "ingress",
             "json-tree",
             "k8s",
             "kinds",
             "kontiki-backup",
-            "kontiki-health",
             "kontiki-cluster",
             "kontiki-distribution",
+            "kontiki-health",
             "kontiki-host",
             "kontiki-images",
             "kontiki-local",
@@ -362,7 +375,6 @@ const EDGES: [(&str, &[&str]); 45] = [
             "nodeagent",
             "raft-store",
             "restore-plan",
-            "controller-runtime",
             "values",
             "volume-data",
         ],
@@ -499,33 +511,6 @@ fn no_feature_is_unfinished() {
 }
 
 #[test]
-fn files_and_functions_stay_small() {
-    let mut wrong = Vec::new();
-
-    for file in rust_files() {
-        let lines = read(&file).lines().count();
-
-        if lines > FILE_LINES_MAX {
-            wrong.push(format!(
-                "{}: {lines} lines, at most {FILE_LINES_MAX}",
-                shown(&file)
-            ));
-        }
-
-        for (name, at, length) in functions(&read(&file)) {
-            if length > FUNCTION_LINES_MAX {
-                wrong.push(format!(
-                    "{}:{at}: fn {name} has {length} lines, at most {FUNCTION_LINES_MAX}",
-                    shown(&file)
-                ));
-            }
-        }
-    }
-
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
-}
-
-#[test]
 fn every_module_has_a_header() {
     let wrong: Vec<String> = rust_files()
         .into_iter()
@@ -542,18 +527,6 @@ fn every_module_has_a_header() {
 
 #[test]
 fn finds_violations() {
-    let long = format!(
-        "fn long() {{\n{}}}\n",
-        "    let x = 1;\n".repeat(FUNCTION_LINES_MAX)
-    );
-
-    assert_eq!(
-        functions(&long)
-            .first()
-            .map(|(name, _, length)| (name.as_str(), *length)),
-        Some(("long", 72))
-    );
-
     assert_eq!(code_of("let a = 1; // .await"), "let a = 1; ");
     assert!(is_pure(&root().join("raft-store/mvcc/src/apply.rs")));
     assert!(!is_pure(&root().join("raft-store/src/store.rs")));
@@ -605,6 +578,13 @@ fn is_pure(file: &Path) -> bool {
     file.file_name().is_some_and(|name| name == "plan.rs") || PURE.iter().any(|pure| shown.starts_with(pure))
 }
 
+fn is_product(file: &Path) -> bool {
+    let shown = shown(file);
+    !["benches/", "chaos/", "tests/"]
+        .iter()
+        .any(|folder| shown.starts_with(folder))
+}
+
 /// The lines before the test module of a file, numbered from 1.
 fn production_lines(file: &Path) -> Vec<(usize, String)> {
     let in_tests = shown(file).contains("/tests/") || shown(file).ends_with("tests.rs");
@@ -619,58 +599,6 @@ fn production_lines(file: &Path) -> Vec<(usize, String)> {
 
 fn code_of(line: &str) -> &str {
     line.split("//").next().unwrap_or_default()
-}
-
-/// The functions of a formatted file: name, first line, number of lines. rustfmt indents the closing brace of a function
-/// like its first line.
-fn functions(text: &str) -> Vec<(String, usize, usize)> {
-    let mut found = Vec::new();
-    let mut open: BTreeMap<usize, (String, usize)> = BTreeMap::new();
-
-    for (number, line) in text.lines().enumerate() {
-        let indent = line.len() - line.trim_start().len();
-        let code = line.trim_start();
-
-        if let Some(name) = function_name(code)
-            && !code.ends_with(';')
-            && !code.ends_with('}')
-        {
-            open.insert(indent, (name, number));
-        } else if code == "}"
-            && let Some((name, began)) = open.remove(&indent)
-        {
-            found.push((name, began + 1, number - began + 1));
-        }
-    }
-
-    found
-}
-
-fn function_name(code: &str) -> Option<String> {
-    let words: Vec<&str> = code.split_whitespace().collect();
-    let at = words.iter().position(|word| *word == "fn")?;
-
-    let modifiers = [
-        "pub",
-        "pub(crate)",
-        "pub(super)",
-        "const",
-        "async",
-        "unsafe",
-        "extern",
-    ];
-
-    if !words.iter().take(at).all(|word| modifiers.contains(word)) {
-        return None;
-    }
-
-    let name = words.get(at + 1)?;
-
-    Some(
-        name.chars()
-            .take_while(|letter| letter.is_alphanumeric() || *letter == '_')
-            .collect(),
-    )
 }
 
 fn package_name(folder: &str) -> String {

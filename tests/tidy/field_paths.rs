@@ -13,10 +13,8 @@ use std::path::Path;
 
 use regex::Regex;
 
-use crate::{read, root, rust_files, shown};
+use crate::{is_product, read, root, rust_files, shown};
 
-/// Folders whose code is not part of the product.
-const NOT_PRODUCT: [&str; 3] = ["benches/", "chaos/", "tests/"];
 /// Stands for a placeholder of a format string and for `*`.
 const ANY: &str = "*";
 
@@ -112,7 +110,7 @@ fn product_lines(file: &Path) -> Vec<(usize, String)> {
     let name = shown(file);
     let is_test = name.contains("/tests/") || name.ends_with("tests.rs");
 
-    if is_test || NOT_PRODUCT.iter().any(|folder| name.starts_with(folder)) {
+    if is_test || !is_product(file) {
         return Vec::new();
     }
 
