@@ -9,10 +9,11 @@ mod temporary;
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use temporary::TemporaryFile;
-pub use temporary::is_temporary;
+pub use temporary::{is_temporary, remove_if_abandoned};
 
 /// The mode of a file that only its owner can read.
 pub const PRIVATE: u32 = 0o600;
@@ -53,6 +54,38 @@ pub fn write_with<T, E: From<io::Error>>(
     }
 
     Ok(result)
+}
+
+/// As [`write_with`], through a temporary name that the caller has chosen and that no other writer uses. The caller also removes
+/// what a crash leaves.
+///
+/// This is for a directory that several hosts share, which may not see each other's locks, and for a program: the file is closed
+/// before it gets its name, because the kernel does not execute a file that is open for writing.
+///
+/// # Errors
+/// As for [`write_with`], or `temporary` exists.
+pub fn write_through(
+    temporary: &Path,
+    path: &Path,
+    mode: u32,
+    fill: impl FnOnce(&mut File) -> io::Result<()>,
+) -> io::Result<()> {
+    let mut file = File::options()
+        .write(true)
+        .create_new(true)
+        .mode(mode)
+        .open(temporary)?;
+
+    let written = fill(&mut file).and_then(|()| file.sync_all());
+    drop(file);
+
+    let result = written.and_then(|()| rename(temporary, path));
+    if result.is_err() {
+        // The first error is the one to report.
+        let _ = fs::remove_file(temporary);
+    }
+
+    result
 }
 
 /// Gives a file or a directory its final name, and makes that name durable. The caller has synced the content.

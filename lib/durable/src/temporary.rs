@@ -22,11 +22,11 @@ pub fn is_temporary(name: impl AsRef<OsStr>) -> bool {
     name.as_ref().as_encoded_bytes().starts_with(PREFIX.as_bytes())
 }
 
-/// Removes the file when it is dropped, unless it was renamed.
+/// Removes the file when it is dropped, unless the temporary name is no longer its own.
 pub(crate) struct TemporaryFile {
     file: File,
     path: PathBuf,
-    is_renamed: bool,
+    has_lost_name: bool,
 }
 
 impl TemporaryFile {
@@ -39,7 +39,7 @@ impl TemporaryFile {
                 return Ok(Self {
                     file,
                     path,
-                    is_renamed: false,
+                    has_lost_name: false,
                 });
             }
         }
@@ -55,8 +55,14 @@ impl TemporaryFile {
     }
 
     pub(crate) fn rename(&mut self, to: &Path) -> io::Result<()> {
+        // Where hosts share a directory but not their locks, another host can have taken the name.
+        if !has_name(&self.file, &self.path)? {
+            self.has_lost_name = true;
+            return Err(io::Error::other("another writer has removed the temporary file"));
+        }
+
         fs::rename(&self.path, to)?;
-        self.is_renamed = true;
+        self.has_lost_name = true;
         Ok(())
     }
 }
@@ -64,7 +70,7 @@ impl TemporaryFile {
 impl Drop for TemporaryFile {
     fn drop(&mut self) {
         // The lock is still held, so the name is still that of this file. If this fails, the next writer removes it.
-        if !self.is_renamed {
+        if !self.has_lost_name {
             let _ = fs::remove_file(&self.path);
         }
     }
@@ -90,8 +96,8 @@ fn create_locked(path: &Path, mode: u32) -> io::Result<Option<File>> {
     Ok(is_ours.then_some(file))
 }
 
-/// In doubt the file stays, and the caller takes the next name.
-fn remove_if_abandoned(path: &Path) {
+/// Removes a [temporary file](is_temporary) whose writer has crashed. In doubt the file stays.
+pub fn remove_if_abandoned(path: &Path) {
     // NFS grants the lock only for a file that is open for writing.
     let flags = OFlags::WRONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
     let Ok(file) = rustix::fs::open(path, flags, Mode::empty()).map(File::from) else {

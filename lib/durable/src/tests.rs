@@ -120,3 +120,35 @@ fn concurrent_writers_never_mix_their_content() {
         ["a", "b", "c", "d", "e", "f", "shared"]
     );
 }
+
+#[test]
+fn a_writer_never_publishes_the_file_of_another() {
+    let directory = tempfile::tempdir().unwrap();
+    let temporary = directory.path().join(FIRST_TEMPORARY);
+
+    // This is what a host does that does not see the lock.
+    let result = write_with(&directory.path().join("key"), PRIVATE, |_| {
+        fs::remove_file(&temporary)?;
+        fs::write(&temporary, "half of another file")
+    });
+
+    assert!(result.is_err());
+    assert_eq!(names_in(directory.path()), [FIRST_TEMPORARY]);
+}
+
+#[test]
+fn a_chosen_temporary_name_must_be_free() {
+    let directory = tempfile::tempdir().unwrap();
+    let temporary = directory.path().join("next");
+    let path = directory.path().join("program");
+
+    write_through(&temporary, &path, PUBLIC, |file| file.write_all(b"first")).unwrap();
+    assert_eq!(names_in(directory.path()), ["program"]);
+
+    fs::write(&temporary, "another writer's").unwrap();
+    let refused = write_through(&temporary, &path, PUBLIC, |file| file.write_all(b"second"));
+
+    assert_eq!(refused.unwrap_err().kind(), ErrorKind::AlreadyExists);
+    assert_eq!(fs::read_to_string(&path).unwrap(), "first");
+    assert_eq!(fs::read_to_string(&temporary).unwrap(), "another writer's");
+}

@@ -1,8 +1,8 @@
 //! The files of an installation, and how they are replaced.
 
-use std::fs::{self, File, Permissions};
+use std::fs::{self, Permissions};
 use std::io::{self, Write as _};
-use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 pub(crate) const SETTINGS: &str = "/etc/kontiki";
@@ -29,26 +29,15 @@ pub(crate) fn replace(path: &Path, mode: u32, text: &str) -> io::Result<()> {
 }
 
 /// Creates or replaces a program, which may be running. `write` fills the file at the path that it is given.
-///
-/// [`durable::write`] does not fit: it keeps the file open for writing after the rename, and the kernel refuses to execute
-/// such a file.
 pub(crate) fn replace_program(path: &Path, write: impl FnOnce(&Path) -> io::Result<()>) -> io::Result<()> {
     fs::create_dir_all(durable::directory_of(path))?;
 
     let staged = staging_path(path);
     let _ = fs::remove_file(&staged);
-    File::options()
-        .write(true)
-        .create_new(true)
-        .mode(PROGRAM_MODE)
-        .open(&staged)?;
-
-    write(&staged)?;
-    fs::set_permissions(&staged, Permissions::from_mode(PROGRAM_MODE))?;
-
-    // Otherwise a power cut can leave an empty file in the place of the program.
-    File::open(&staged)?.sync_all()?;
-    durable::rename(&staged, path)
+    durable::write_through(&staged, path, PROGRAM_MODE, |file| {
+        write(&staged)?;
+        file.set_permissions(Permissions::from_mode(PROGRAM_MODE))
+    })
 }
 
 fn staging_path(path: &Path) -> PathBuf {

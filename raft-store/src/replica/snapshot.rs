@@ -22,7 +22,6 @@ mod verifier;
 
 use std::fs::{self, File};
 use std::io::{self, BufReader, BufWriter, Read, Write};
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -178,7 +177,8 @@ impl SnapshotStorage {
             if path.extension().is_some_and(|extension| extension == UNFINISHED) {
                 fs::remove_file(path)?;
             } else if path.file_name().is_some_and(durable::is_temporary) {
-                remove_if_abandoned(&path)?;
+                // After a failure the store opens its directory again, while the previous engine may still write a snapshot.
+                durable::remove_if_abandoned(&path);
             }
         }
 
@@ -374,29 +374,6 @@ fn write_file(path: &Path, write: impl FnOnce(&mut dyn Write) -> io::Result<()>)
         write(&mut writer)?;
         writer.flush()
     })
-}
-
-/// Frees the space of a snapshot that a crash has interrupted, without waiting for the next snapshot.
-///
-/// The store opens its directory again after a failure, while the previous engine may still write a snapshot. That writer holds
-/// a lock on its file. If the file were removed, another writer could take its name, and the first would rename the wrong file.
-fn remove_if_abandoned(path: &Path) -> io::Result<()> {
-    let Ok(file) = File::options().write(true).open(path) else {
-        return Ok(());
-    };
-
-    if file.try_lock().is_err() {
-        return Ok(());
-    }
-
-    // The writer may have renamed the file before it released the lock.
-    let locked = file.metadata()?;
-
-    if fs::metadata(path).is_ok_and(|named| named.ino() == locked.ino()) {
-        fs::remove_file(path)?;
-    }
-
-    Ok(())
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
