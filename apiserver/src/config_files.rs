@@ -135,7 +135,8 @@ impl AdmissionFile {
     /// Adds the configuration of a plugin. Its paths are relative to the file at `path`.
     fn add(&mut self, plugin: &str, mut tree: Tree, path: &Path) -> Result<(), String> {
         let kubeconfig = || -> Result<Option<PathBuf>, String> {
-            values::keys::check(&tree, "apiVersion kind kubeConfigFile")?;
+            values::keys::check(&tree, "apiVersion kind kubeConfigFile")
+                .map_err(|error| error.to_string())?;
 
             let name = tree["kubeConfigFile"]
                 .as_str()

@@ -52,7 +52,7 @@ pub use filters::traces::TraceCollector;
 pub use handlers::connect::node_stream::{NodeStream, NodeStreamError};
 pub use handlers::history::reach::{NamespaceLineage, lineage};
 pub use kinds::coordination::until_renewal;
-pub use remote::{KubeletCredentials, RemoteApiClient, WebhookCredentials, tunnel};
+pub use remote::{KubeletCredentials, RemoteApiClient, RemoteRequestError, WebhookCredentials, tunnel};
 pub use resources::manifests::{VersionSupport, documents, has_resource, support};
 pub use resources::settings::{DEFAULTS as SETTINGS, NAME as SETTINGS_NAME, check_setting, receivers};
 pub use resources::status::failure as failure_status;

@@ -59,7 +59,7 @@ pub fn run(arguments: &[String], has_history: bool) -> Result<()> {
     let runtime = tokio::runtime::Runtime::new()?;
     let store = runtime.block_on(start(Path::new(dir), own, addresses))?;
 
-    store.past().retain(HistoryRetention {
+    store.history().retain(HistoryRetention {
         age: Duration::from_secs(7 * 86_400),
         bytes: u64::from(has_history) << 30,
     });

@@ -72,8 +72,8 @@ pub use mvcc::{
     View, WriteOperation, WriteOrigin,
 };
 pub use replica::{
-    AnnounceOutcome, LogPosition, MemberInfo, MemberLevel, MembershipError, MemorySnapshot, RaftStorage,
-    RaiseLevelError, StoppedMember, backup, check_unused, untrusted,
+    AnnounceOutcome, LogPosition, MemberInfo, MemberLevel, MembershipError, MemorySnapshot, NoAnswerError,
+    RaftStorage, RaiseLevelError, StoppedMember, backup, check_unused, untrusted,
 };
 pub use space::{FREE_BYTES_MIN, RESERVE_BYTES, SpaceShortage, make_room_to_start};
 pub use store::{RewindEpoch, RewindGuard, RewindSummary, Store, StoreOptions};

@@ -308,12 +308,12 @@ impl Store {
     }
 
     /// The history of this member, including the changes that are only on disk.
-    pub fn past(&self) -> &History {
+    pub fn history(&self) -> &History {
         &self.inner.history
     }
 
     /// The durations and elections that this member has observed.
-    pub fn vitals(&self) -> &RaftMetrics {
+    pub fn raft_metrics(&self) -> &RaftMetrics {
         self.inner.replica.raft_metrics()
     }
 

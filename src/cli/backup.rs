@@ -144,7 +144,8 @@ pub(super) type CommandOutput = Result<(Value, String), Failure>;
 
 pub(super) fn directory(text: &str) -> Result<PathBuf, String> {
     if text.contains("://") {
-        return kontiki_backup::files::check_url(text).map(|()| text.trim_end_matches('/').into());
+        kontiki_backup::files::validate_url(text).map_err(|error| error.to_string())?;
+        return Ok(text.trim_end_matches('/').into());
     }
 
     std::path::absolute(text).map_err(|error| error.to_string())

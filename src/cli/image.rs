@@ -263,7 +263,7 @@ impl ImagePushArgs {
                     size(&total.into())
                 ));
             }
-            PushStage::Copying => step.update(&format!("copying {} to a second node", image.name)),
+            PushStage::Replicating => step.update(&format!("copying {} to a second node", image.name)),
             PushStage::Retrying(failure) => {
                 let next = progress.step(&name);
                 std::mem::replace(&mut step, next).failed();

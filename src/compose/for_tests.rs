@@ -38,7 +38,7 @@ impl TestServer {
             tls.client_roots.extend(self.client_authorities.iter().cloned());
         }
 
-        api.switches = self.options.clone();
+        api.server_options = self.options.clone();
 
         if let Some(signer) = &self.signer {
             api.signer = signer.clone();

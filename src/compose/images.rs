@@ -70,6 +70,6 @@ pub(super) fn spawn(tasks: &mut JoinSet<()>, prepared: &PreparedServer, stop: &C
     });
 
     tasks.spawn(stop.clone().run_until_cancelled_owned(saving).map(drop));
-    let keeping = retrying("image-copies", move || distribution.clone().keep_copies());
+    let keeping = retrying("image-copies", move || distribution.clone().keep_replicas());
     tasks.spawn(stop.clone().run_until_cancelled_owned(keeping).map(drop));
 }

@@ -65,7 +65,7 @@ struct AuthorizerConfiguration {
 /// Reads the authorizers of a configuration file, in its order.
 pub fn authorizers(tree: &Tree) -> Result<AuthorizerSettings, ConfigurationError> {
     check_kind(tree, "AuthorizationConfiguration")?;
-    values::keys::check(tree, SHAPE).map_err(ConfigurationError::Shape)?;
+    values::keys::check(tree, SHAPE).map_err(|error| ConfigurationError::Shape(error.to_string()))?;
     let read = AuthorizationConfiguration::deserialize(tree);
     let configuration = read.map_err(|error| ConfigurationError::Shape(error.to_string()))?;
     let mut modes = Vec::new();

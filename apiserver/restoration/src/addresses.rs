@@ -69,7 +69,7 @@ impl RestorationPlanner<'_> {
 
                 if was_balanced
                     && draft.object["spec"]["type"] != "LoadBalancer"
-                    && self.request.way == RestoreMode::Restore
+                    && self.request.mode == RestoreMode::Restore
                 {
                     set(&mut draft.object, "status", json!({"loadBalancer": {}}));
                 }
@@ -137,7 +137,7 @@ impl RestorationPlanner<'_> {
 
             self.warn(key, format!("gets another address than {address}, because {why}"));
 
-            *address = match self.request.way {
+            *address = match self.request.mode {
                 RestoreMode::Restore => {
                     self.free_address(&ranges, address.contains(':'))
                         .ok_or_else(|| RestorationRefusal {
@@ -178,7 +178,7 @@ impl RestorationPlanner<'_> {
         let RestorationRequest {
             now,
             then,
-            way,
+            mode,
             node_ports: (first, last),
             ..
         } = self.request;
@@ -224,7 +224,7 @@ impl RestorationPlanner<'_> {
             self.warn(key, format!("{what} {port}, because {why}"));
 
             let free = match kept {
-                None if way == RestoreMode::Restore => Some(self.free_port().map(i64::from).ok_or_else(
+                None if mode == RestoreMode::Restore => Some(self.free_port().map(i64::from).ok_or_else(
                     || RestorationRefusal {
                         what: format!(
                             "{} needs another node port than {port}, and none is free",
@@ -292,7 +292,7 @@ impl RestorationPlanner<'_> {
             }
 
             self.warn(key, format!("may get another load balancer address or none, because another Service uses {address} now"));
-        } else if let Some(address) = own.filter(|_| self.request.way == RestoreMode::Undelete)
+        } else if let Some(address) = own.filter(|_| self.request.mode == RestoreMode::Undelete)
             && str_at(earlier, "spec.loadBalancerIP").is_empty()
         {
             self.warn(key, format!("may get another load balancer address than {address}; set spec.loadBalancerIP to ask for it"));

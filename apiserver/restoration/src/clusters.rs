@@ -19,7 +19,7 @@ pub fn imported(state: StateAtRevision<'_>) -> RestorationPlan {
     let keys = BTreeSet::new();
 
     let mut planner = RestorationPlanner::new(RestorationRequest {
-        way: RestoreMode::Import,
+        mode: RestoreMode::Import,
         now: state,
         then: state,
         keys: &keys,

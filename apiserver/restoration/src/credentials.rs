@@ -55,13 +55,13 @@ impl RestorationPlanner<'_> {
         let RestorationRequest {
             now,
             then,
-            way,
+            mode,
             new_uid,
             ..
         } = self.request;
 
         for key in self.written() {
-            if way != RestoreMode::Restore || now.uid(&key) == then.uid(&key) {
+            if mode != RestoreMode::Restore || now.uid(&key) == then.uid(&key) {
                 continue;
             }
 

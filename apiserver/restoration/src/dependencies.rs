@@ -115,7 +115,7 @@ impl RestorationPlanner<'_> {
     }
 
     pub(crate) fn announce_dependencies(&mut self, key: &Key) {
-        let RestorationRequest { now, way, .. } = self.request;
+        let RestorationRequest { now, mode, .. } = self.request;
 
         // A pod that stays can lose what it uses, and no controller replaces one without an owner.
         let is_kept_pod =
@@ -178,7 +178,7 @@ impl RestorationPlanner<'_> {
         let volume = Key::new(VOLUMES, "", str_at(&object, "spec.volumeName"));
 
         // Undelete decides afterwards whether a claim gets its volume back.
-        let is_unbound = volume.name.is_empty() || (way == RestoreMode::Restore && !now.has(&volume));
+        let is_unbound = volume.name.is_empty() || (mode == RestoreMode::Restore && !now.has(&volume));
 
         if let Some(text) =
             missing_class(now.view, &object).filter(|_| &*key.resource == CLAIMS && is_unbound)

@@ -71,7 +71,7 @@ pub enum RestoreMode {
 #[derive(Clone, Copy)]
 pub struct RestorationRequest<'a> {
     /// The command.
-    pub way: RestoreMode,
+    pub mode: RestoreMode,
     /// The present cluster.
     pub now: StateAtRevision<'a>,
     /// The earlier state. Only for a restore it has more than the objects of `keys`.
@@ -230,7 +230,7 @@ impl RestorationPlanner<'_> {
     /// The uid that the object has once the plan is written. An undeleted object counts with its earlier one.
     fn uid_after(&self, key: &Key) -> Option<&str> {
         match self.plan.decisions.get(key) {
-            Some(ObjectDecision::Write(_)) if self.request.way != RestoreMode::Revert => {
+            Some(ObjectDecision::Write(_)) if self.request.mode != RestoreMode::Revert => {
                 match self.uids.get(key) {
                     Some(new_uid) => Some(new_uid.as_str()),
                     None => self.request.then.uid(key),
@@ -252,7 +252,7 @@ impl RestorationPlanner<'_> {
 
     /// A step, and how an object that was left out comes back afterwards. A namespace cannot be undeleted twice.
     fn then_again(&self, step: &str, key: &Key) -> String {
-        match self.request.way {
+        match self.request.mode {
             RestoreMode::Undelete if !self.is_named(key) => {
                 format!("{step}; then run: kontiki undelete {}", state::arguments(key))
             }
@@ -262,10 +262,10 @@ impl RestorationPlanner<'_> {
 
     /// The step that brings back an object that was not selected.
     fn retrieval(&self, key: &Key) -> String {
-        let RestorationRequest { way, then, .. } = self.request;
+        let RestorationRequest { mode, then, .. } = self.request;
         let arguments = state::arguments(key);
 
-        match way {
+        match mode {
             RestoreMode::Restore if then.has(key) && !self.request.keys.contains(key) => {
                 format!(
                     "restore it with: kontiki restore {arguments} --at rev:{}",

@@ -183,7 +183,7 @@ impl RestorationPlanner<'_> {
     }
 
     pub(crate) fn draft<'k>(&mut self, key: &'k Key, earlier: &Value) -> ObjectDraft<'k> {
-        let RestorationRequest { now, then, way, .. } = self.request;
+        let RestorationRequest { now, then, mode, .. } = self.request;
         let resource = &*key.resource;
         let present = now.get(key);
         let is_continued = present.is_some() && !self.goes(key);
@@ -202,13 +202,13 @@ impl RestorationPlanner<'_> {
                     carry_over(&mut object, earlier, "status");
                 }
 
-                if way == RestoreMode::Restore {
+                if mode == RestoreMode::Restore {
                     restore_managers(&mut object, present, earlier);
                 } else if now.uid(key) != then.uid(key) {
                     self.warn(key, "gets the content of an earlier object of the same name");
                 }
             }
-            _ if way == RestoreMode::Undelete => {
+            _ if mode == RestoreMode::Undelete => {
                 begin_life(&mut object);
 
                 if resource == JOBS {

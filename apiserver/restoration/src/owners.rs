@@ -15,7 +15,7 @@ impl RestorationPlanner<'_> {
     /// The owner that a reference names, if it exists once the plan is written.
     pub(crate) fn living_owner(&mut self, reference: &Value, namespace: &str) -> Option<Key> {
         let key = self.owner_key(reference, namespace)?;
-        let RestorationRequest { now, then, way, .. } = self.request;
+        let RestorationRequest { now, then, mode, .. } = self.request;
         let uid = reference["uid"].as_str();
 
         let lives = match self.uid_after(&key) {
@@ -26,7 +26,7 @@ impl RestorationPlanner<'_> {
             // An import keeps a deletion that has begun, which the new cluster completes.
             Some(after) => {
                 Some(after) == uid
-                    && (way == RestoreMode::Import || !now.get(&key).is_some_and(|owner| is_ending(&owner)))
+                    && (mode == RestoreMode::Import || !now.get(&key).is_some_and(|owner| is_ending(&owner)))
             }
         };
 
@@ -37,7 +37,7 @@ impl RestorationPlanner<'_> {
     pub(crate) fn keep_owners(&mut self, draft: &mut ObjectDraft<'_>, earlier: &Value) {
         let key = draft.key;
 
-        if self.request.way == RestoreMode::Revert {
+        if self.request.mode == RestoreMode::Revert {
             if controller(&draft.object).is_some() {
                 self.warn(
                     key,

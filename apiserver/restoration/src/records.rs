@@ -98,7 +98,7 @@ fn marks_copy(settings: &Value) -> bool {
 /// Whether the request bypasses the admission that keeps a copy of a cluster away from its original.
 pub(crate) fn needs_confinement(request: crate::RestorationRequest<'_>) -> bool {
     let settings = || request.now.get(&Key::new(CONFIG_MAPS, SYSTEM, SETTINGS));
-    request.way == RestoreMode::Restore && settings().is_some_and(|settings| marks_copy(&settings))
+    request.mode == RestoreMode::Restore && settings().is_some_and(|settings| marks_copy(&settings))
 }
 
 impl RestorationPlanner<'_> {

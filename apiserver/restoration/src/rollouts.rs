@@ -157,7 +157,7 @@ impl RestorationPlanner<'_> {
 
     /// Whether a pod is known to be the one of the earlier state, with the containers that it had.
     fn existed_then(&self, pod: &Key) -> bool {
-        let RestorationRequest { now, then, way, .. } = self.request;
+        let RestorationRequest { now, then, mode, .. } = self.request;
 
         let starts = |pod: Value| {
             let statuses = list_at(&pod, "status.containerStatuses").iter();
@@ -167,7 +167,7 @@ impl RestorationPlanner<'_> {
                 .collect::<Vec<_>>()
         };
 
-        way == RestoreMode::Restore
+        mode == RestoreMode::Restore
             && now.uid(pod) == then.uid(pod)
             && now.get(pod).map(starts) == then.get(pod).map(starts)
     }

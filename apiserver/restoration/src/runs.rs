@@ -33,9 +33,9 @@ fn time_at(object: &Value, path: &str) -> Option<Timestamp> {
 impl RestorationPlanner<'_> {
     /// A restored object that has finished keeps its status. Controllers may delete it for that.
     pub(crate) fn check_run(&mut self, key: &Key, object: &mut Value) -> Result<(), RestorationObstacle> {
-        let RestorationRequest { way, now, time, .. } = self.request;
+        let RestorationRequest { mode, now, time, .. } = self.request;
 
-        if way != RestoreMode::Restore || ![JOBS, PODS].contains(&&*key.resource) || !has_finished(object) {
+        if mode != RestoreMode::Restore || ![JOBS, PODS].contains(&&*key.resource) || !has_finished(object) {
             return Ok(());
         }
 
@@ -105,7 +105,7 @@ impl RestorationPlanner<'_> {
             }
         } else if is_suspended(object) {
             self.warn(key, "runs again when it is resumed");
-        } else if self.request.way == RestoreMode::Undelete {
+        } else if self.request.mode == RestoreMode::Undelete {
             self.warn(key, "runs again");
         } else if !has_finished(earlier) {
             let step = format!("kubectl delete {}", arguments(key));
@@ -119,10 +119,10 @@ impl RestorationPlanner<'_> {
 
     /// The controller starts the last run that was due since `lastScheduleTime`, or since the creation.
     fn limit_cron_job(&mut self, draft: &mut ObjectDraft<'_>, earlier: &Value) {
-        let RestorationRequest { way, time, .. } = self.request;
+        let RestorationRequest { mode, time, .. } = self.request;
         let key = draft.key;
 
-        if way == RestoreMode::Undelete {
+        if mode == RestoreMode::Undelete {
             return;
         }
 
@@ -156,9 +156,9 @@ impl RestorationPlanner<'_> {
 
     /// A pod that has not finished begins anew. Its address may belong to another pod now, and its node may be full or gone.
     fn renew_pod(&mut self, ObjectDraft { key, object, .. }: &mut ObjectDraft<'_>, earlier: &Value) {
-        let RestorationRequest { way, now, .. } = self.request;
+        let RestorationRequest { mode, now, .. } = self.request;
 
-        if way == RestoreMode::Restore && has_finished(earlier) {
+        if mode == RestoreMode::Restore && has_finished(earlier) {
             return;
         }
 
@@ -177,7 +177,7 @@ impl RestorationPlanner<'_> {
             );
         }
 
-        if way == RestoreMode::Restore {
+        if mode == RestoreMode::Restore {
             set(object, "status", json!({"phase": "Pending"}));
             carry_over(object, earlier, "status.qosClass");
         } else {

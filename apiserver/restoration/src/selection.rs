@@ -64,10 +64,10 @@ impl RestorationPlanner<'_> {
     }
 
     fn select_one(&mut self, key: &Key) -> Result<(), RestorationRefusal> {
-        let RestorationRequest { now, then, way, .. } = self.request;
+        let RestorationRequest { now, then, mode, .. } = self.request;
 
         let is_record =
-            (&*key.resource == "events" && way != RestoreMode::Revert) || records::is_operation(key);
+            (&*key.resource == "events" && mode != RestoreMode::Revert) || records::is_operation(key);
 
         if is_record && (!self.is_named(key) || (&*key.resource == "events" && now.has(key))) {
             return Ok(());
@@ -92,7 +92,7 @@ impl RestorationPlanner<'_> {
             }
 
             self.keep(key);
-        } else if way == RestoreMode::Restore && present.is_some_and(|present| self.stays(key, &present)) {
+        } else if mode == RestoreMode::Restore && present.is_some_and(|present| self.stays(key, &present)) {
             self.keep(key);
         } else {
             let decision = if earlier.is_some() {
@@ -145,7 +145,7 @@ impl RestorationPlanner<'_> {
     }
 
     fn is_left_to_controller(&mut self, key: &Key) -> bool {
-        let RestorationRequest { now, then, way, .. } = self.request;
+        let RestorationRequest { now, then, mode, .. } = self.request;
 
         let Some(stored) = then.object(key).or_else(|| now.object(key)) else {
             return false;
@@ -187,7 +187,7 @@ impl RestorationPlanner<'_> {
 
         let resource = &*key.resource;
 
-        match way {
+        match mode {
             RestoreMode::Undelete => is_recreated(resource, &object),
             // The controller would create it again, for example with another password for the same data.
             _ if is_held && !then.has(key) => true,
@@ -239,7 +239,7 @@ impl RestorationPlanner<'_> {
             ));
         }
 
-        if is_ending(object) && self.request.way != RestoreMode::Revert {
+        if is_ending(object) && self.request.mode != RestoreMode::Revert {
             if !self.is_named(key) && &*key.resource != NAMESPACES {
                 return Err(RestorationObstacle::new(
                     "it was already being deleted then",

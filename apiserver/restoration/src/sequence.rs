@@ -43,7 +43,7 @@ impl<'a> RestorationPlanner<'a> {
         self.keep_default_class(&mut draft);
         self.check_definition(&mut draft)?;
 
-        if self.request.way == RestoreMode::Restore && !lives::count_generation(&mut draft) {
+        if self.request.mode == RestoreMode::Restore && !lives::count_generation(&mut draft) {
             self.plan.decisions.remove(key);
             return Ok(());
         }

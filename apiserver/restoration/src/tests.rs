@@ -135,7 +135,7 @@ fn run(mode: RestoreMode, selection: &str, then: &[Stored], now: &[Stored]) -> O
     let now = view(now);
 
     let planned = plan(RestorationRequest {
-        way: mode,
+        mode,
         now: StateAtRevision {
             view: &now,
             open: &open,

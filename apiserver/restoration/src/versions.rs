@@ -31,14 +31,14 @@ fn version_of(api_version: &str) -> &str {
 
 impl RestorationPlanner<'_> {
     pub(crate) fn defined(&mut self, resource: &Arc<str>) -> Option<Arc<PresentDefinition>> {
-        let RestorationRequest { now, then, way, .. } = self.request;
+        let RestorationRequest { now, then, mode, .. } = self.request;
         let key = Key::new(DEFINITIONS, "", resource.clone());
 
         let read = || {
             let tree = now.get(&key)?;
 
-            let is_unchanged = way == RestoreMode::Import
-                || way == RestoreMode::Restore
+            let is_unchanged = mode == RestoreMode::Import
+                || mode == RestoreMode::Restore
                     && then.get(&key).is_some_and(|then| then["spec"] == tree["spec"]);
 
             let stored_versions = strings_at(&tree, "status.storedVersions")
@@ -65,7 +65,7 @@ impl RestorationPlanner<'_> {
     }
 
     pub(crate) fn fit_version(&mut self, key: &Key, object: &mut Value) -> Result<(), RestorationObstacle> {
-        let way = self.request.way;
+        let mode = self.request.mode;
         let own = Key::new(DEFINITIONS, "", key.resource.clone());
 
         if !is_custom(&key.resource) {
@@ -88,14 +88,14 @@ impl RestorationPlanner<'_> {
         let definition = &defined.definition;
         let by_hand = self.by_hand(key);
 
-        if definition.terminating && way != RestoreMode::Import {
+        if definition.terminating && mode != RestoreMode::Import {
             let fix = self.then_again("wait until it is gone, and bring it back", key);
             return Err(RestorationObstacle::new("its definition is being deleted", fix));
         }
 
         let is_other = definition.namespaced == key.namespace.is_empty() || object["kind"] != definition.kind;
 
-        if is_other && way != RestoreMode::Import {
+        if is_other && mode != RestoreMode::Import {
             return Err(RestorationObstacle::new(
                 "its definition has another kind or scope now",
                 by_hand,
@@ -139,7 +139,7 @@ impl RestorationPlanner<'_> {
     }
 
     fn by_hand(&self, key: &Key) -> String {
-        match self.request.way {
+        match self.request.mode {
             RestoreMode::Import => "give the definition that version again on the source".to_owned(),
             _ => format!(
                 "create it from your own manifest, or bring it back in a copy of the cluster (kontiki dev --from) and read it there: kubectl get {}",
@@ -157,10 +157,10 @@ impl RestorationPlanner<'_> {
             ..
         } = &*defined.definition;
 
-        let way = self.request.way;
+        let mode = self.request.mode;
 
         // An update mixes the earlier object with the present one, which must therefore have the same form.
-        let is_mixed = way == RestoreMode::Revert
+        let is_mixed = mode == RestoreMode::Revert
             && *converted_by_webhook
             && self
                 .request
@@ -168,7 +168,7 @@ impl RestorationPlanner<'_> {
                 .object(key)
                 .is_some_and(|present| version_of(&present.version) != from);
 
-        let is_usable = |place: &usize| match way {
+        let is_usable = |place: &usize| match mode {
             RestoreMode::Import => true,
             // An administrator may remove any other version from the definition.
             RestoreMode::Restore => {
@@ -182,7 +182,7 @@ impl RestorationPlanner<'_> {
             .position(|version| version.name == from)
             .filter(is_usable);
 
-        if *converted_by_webhook || (way == RestoreMode::Import && own.is_some()) {
+        if *converted_by_webhook || (mode == RestoreMode::Import && own.is_some()) {
             return own.into_iter().collect::<Vec<_>>();
         }
 
@@ -241,7 +241,7 @@ impl RestorationPlanner<'_> {
         let defaulted = strategy.revived(object.clone());
 
         // The API checks an object that the user has named, with the help of its webhooks.
-        if !matches!(self.request.way, RestoreMode::Undelete | RestoreMode::Revert) || !self.is_named(key) {
+        if !matches!(self.request.mode, RestoreMode::Undelete | RestoreMode::Revert) || !self.is_named(key) {
             let mut checked = defaulted.clone();
 
             if strategy.version().status {
@@ -312,7 +312,7 @@ impl RestorationPlanner<'_> {
             );
         }
 
-        if self.request.way == RestoreMode::Restore && at(object, "status").is_some() {
+        if self.request.mode == RestoreMode::Restore && at(object, "status").is_some() {
             let mut stored = strings_at(object, "status.storedVersions");
 
             let missing: Vec<_> = used

@@ -21,6 +21,25 @@ pub struct RemoteApiClient {
     https: HttpsClient,
 }
 
+/// A request that got no response.
+#[derive(Debug, thiserror::Error)]
+#[error("{url}: {reason}")]
+pub struct RemoteRequestError {
+    /// The URL of the server, or that of the request if it is invalid.
+    pub url: String,
+    /// The cause without the URL, for a caller whose own message names the server.
+    pub reason: String,
+}
+
+impl RemoteRequestError {
+    fn new(url: &str, cause: &impl std::fmt::Display) -> Self {
+        Self {
+            url: url.to_owned(),
+            reason: cause.to_string(),
+        }
+    }
+}
+
 impl RemoteApiClient {
     /// TLS settings that trust the authorities in `roots` (PEM), or those of the host if it is empty.
     ///
@@ -94,15 +113,20 @@ impl RemoteApiClient {
     }
 
     /// Sends a request for a path of the server, and returns when the answer begins. It has no time limit.
-    pub fn stream(&self, mut request: Request<Bytes>) -> BoxFuture<'_, Result<Response<Incoming>, String>> {
+    pub fn stream(
+        &self,
+        mut request: Request<Bytes>,
+    ) -> BoxFuture<'_, Result<Response<Incoming>, RemoteRequestError>> {
         Box::pin(async move {
             let url = format!("{}{}", self.url, request.uri());
-            *request.uri_mut() = url.parse().map_err(|error| format!("{url}: {error}"))?;
+            *request.uri_mut() = url
+                .parse()
+                .map_err(|error| RemoteRequestError::new(&url, &error))?;
 
             self.https
                 .stream(request)
                 .await
-                .map_err(|error| format!("{}: {error}", self.url))
+                .map_err(|error| RemoteRequestError::new(&self.url, &error))
         })
     }
 
@@ -110,15 +134,17 @@ impl RemoteApiClient {
     pub fn upload(
         &self,
         mut request: Request<UnsyncBoxBody<Bytes, std::io::Error>>,
-    ) -> BoxFuture<'_, Result<Response<Incoming>, String>> {
+    ) -> BoxFuture<'_, Result<Response<Incoming>, RemoteRequestError>> {
         Box::pin(async move {
             let url = format!("{}{}", self.url, request.uri());
-            *request.uri_mut() = url.parse().map_err(|error| format!("{url}: {error}"))?;
+            *request.uri_mut() = url
+                .parse()
+                .map_err(|error| RemoteRequestError::new(&url, &error))?;
 
             self.https
                 .upload(request)
                 .await
-                .map_err(|error| format!("{}: {error}", self.url))
+                .map_err(|error| RemoteRequestError::new(&self.url, &error))
         })
     }
 

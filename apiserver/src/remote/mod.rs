@@ -23,7 +23,7 @@ mod webhook;
 pub(crate) use agents::AgentConnectors;
 pub use agents::KubeletCredentials;
 pub(crate) use backend::BackendClient;
-pub use client::RemoteApiClient;
+pub use client::{RemoteApiClient, RemoteRequestError};
 pub(crate) use front_proxy::{FrontProxyCertificate, NAME as FRONT_PROXY_NAME};
 pub(crate) use https::{ANSWER_BYTES_MAX, HttpsClient, HttpsError};
 pub use kubeconfig::WebhookCredentials;

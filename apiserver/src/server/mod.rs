@@ -106,11 +106,11 @@ pub struct ApiServer {
 impl ApiServer {
     /// Creates a server with the system's clock and random generator.
     pub fn new(config: ApiServerConfig, store: Store) -> Self {
-        Self::with_seams(config, store, Env::system())
+        Self::with_env(config, store, Env::system())
     }
 
     /// A server with an injected clock and randomness.
-    pub fn with_seams(config: ApiServerConfig, store: Store, env: Env) -> Self {
+    pub fn with_env(config: ApiServerConfig, store: Store, env: Env) -> Self {
         let mut state = ApiServerState::new(config, store, env, chain::boxed);
         state.reviewers.push(Arc::new(AdmissionPolicies::default()));
 

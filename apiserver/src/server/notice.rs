@@ -19,7 +19,7 @@ pub(super) fn announce(
 ) -> ApiResult<()> {
     let Some(notice) = server
         .config
-        .switches
+        .server_options
         .notice
         .as_ref()
         .filter(|_| origin.peer.is_some())

@@ -73,7 +73,7 @@ pub struct ApiServerConfig {
     /// What the server presents to admission webhooks.
     pub webhook_credentials: WebhookCredentials,
     /// What the flags of a server for tests switch on and off.
-    pub switches: ServerOptions,
+    pub server_options: ServerOptions,
     /// Objects that are created at the first start besides those of every cluster.
     pub bootstrap_objects: Vec<Tree>,
     /// Whether the server answers for metrics.k8s.io with what its node agents measure.
@@ -168,7 +168,7 @@ impl ApiServerConfig {
             authorizers: access::AuthorizationMode::DEFAULT.to_vec(),
             authorization_webhooks: Arc::default(),
             webhook_credentials: WebhookCredentials::default(),
-            switches: ServerOptions::default(),
+            server_options: ServerOptions::default(),
             bootstrap_objects: Vec::new(),
             resource_metrics: false,
             has_real_nodes: false,

@@ -169,7 +169,7 @@ impl ApiServerState {
                 config.anonymous.clone(),
                 remotes,
                 config.request_header.clone(),
-                config.switches.accepts_bootstrap_tokens,
+                config.server_options.accepts_bootstrap_tokens,
             ),
             agents: AgentConnectors::new(config.kubelet.as_ref()),
             slices: EndpointSliceIndex::new(store.clone()),
@@ -216,13 +216,13 @@ impl ApiServerState {
 
     /// Uses the settings in a view from now on.
     pub(crate) fn apply_settings(&self, view: &View) {
-        let settings = match &self.config.switches.standalone {
+        let settings = match &self.config.server_options.standalone {
             Some(standalone) => standalone.settings(),
             None => LiveSettings::of(view),
         };
 
         self.codec.encrypt(settings.encrypted.clone());
-        self.store.past().retain(settings.history);
+        self.store.history().retain(settings.history);
 
         if settings.gates != self.catalog().gates {
             self.change_catalog(|catalog| catalog.with_gates(settings.gates));

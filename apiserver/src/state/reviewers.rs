@@ -61,7 +61,7 @@ pub(crate) struct AdmissionContext<'a> {
     pub(crate) reach: EgressScope,
     pub(crate) permissions: &'a PermissionCache,
     pub(crate) metrics: &'a AdmissionMetrics,
-    pub(crate) switches: &'a ServerOptions,
+    pub(crate) server_options: &'a ServerOptions,
     pub(crate) processors: &'a CpuLimiter,
 }
 

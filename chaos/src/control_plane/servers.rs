@@ -124,7 +124,7 @@ async fn serve(computer: SimComputer, serving: watch::Sender<RunningApiServer>, 
             ..ApiServerConfig::new(SIGNER.clone())
         };
 
-        let api = ApiServer::with_seams(config, store.store().clone(), computer.env("api", start));
+        let api = ApiServer::with_env(config, store.store().clone(), computer.env("api", start));
 
         let running = async {
             api.bootstrap().await;

@@ -79,7 +79,7 @@ mod tests {
         for (is_advisory, expected) in [(false, 10), (true, 100)] {
             let space = json!(VolumeSpace {
                 bytes: 10,
-                has_images: true,
+                has_volume_files: true,
                 is_advisory
             })
             .to_string();

@@ -322,7 +322,9 @@ async fn a_copy_is_created_and_enlarged_within_the_room_of_its_node() {
     pass(10).await;
 
     assert_eq!(
-        Dataset::of(&volume()).and_then(|place| place.copy).as_deref(),
+        Dataset::of(&volume())
+            .and_then(|place| place.dataset_id)
+            .as_deref(),
         Some(datasets::FIRST)
     );
 

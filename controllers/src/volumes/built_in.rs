@@ -105,7 +105,7 @@ impl VolumeBinder {
         (mut tree, mut volume): (Value, Value),
         size: &str,
     ) -> Result<Action, kube::Error> {
-        if Dataset::of(&volume).is_some_and(|place| place.copy.is_some()) {
+        if Dataset::of(&volume).is_some_and(|place| place.dataset_id.is_some()) {
             return self.enlarge_dataset(claim, &tree, &volume).await;
         }
 

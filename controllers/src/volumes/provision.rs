@@ -60,8 +60,8 @@ pub(super) fn step(claim: &Value, facts: &ProvisionView<'_>) -> ProvisionAction 
     };
 
     let space = VolumeSpace::of(node).filter(|_| facts.is_sized);
-    let copy = space.map(|_| datasets::FIRST);
-    let volume = provisioning::volume(claim, facts.class, provisioning::hostname(node), copy);
+    let dataset_id = space.map(|_| datasets::FIRST);
+    let volume = provisioning::volume(claim, facts.class, provisioning::hostname(node), dataset_id);
 
     // Also for a claim that waits for data: the scheduler keeps its size free as long as it names the node.
     if let Some(free) = space

@@ -51,7 +51,8 @@ pub struct Dataset {
     /// The name of the PersistentVolume.
     pub volume: VolumeName,
     /// The id of the dataset. `None` is the directory of a volume of the type hostPath, all of which belongs to its pods.
-    pub copy: Option<DatasetId>,
+    #[serde(rename = "copy")]
+    pub dataset_id: Option<DatasetId>,
 }
 
 /// The room for volumes on a node.
@@ -62,7 +63,8 @@ pub struct VolumeSpace {
     /// take or free a considerable part of the disk.
     pub bytes: u64,
     /// Whether the node can mount volume files. Otherwise its datasets are directories without a limit.
-    pub has_images: bool,
+    #[serde(rename = "hasImages")]
+    pub has_volume_files: bool,
     /// Whether [`SETTING`] is off. New volumes are then directories, which need not fit `bytes`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_advisory: bool,
@@ -76,7 +78,7 @@ impl Dataset {
         if directories::directory(volume).is_some() {
             return Some(Self {
                 volume: VolumeName::new(name),
-                copy: None,
+                dataset_id: None,
             });
         }
 
@@ -85,38 +87,38 @@ impl Dataset {
             .strip_prefix('/')?;
 
         let place = Self::parse(below.strip_suffix(FILES)?.strip_suffix('/')?)?;
-        (directories::is_own(volume) && *place.volume == *name && place.copy.is_some()).then_some(place)
+        (directories::is_own(volume) && *place.volume == *name && place.dataset_id.is_some()).then_some(place)
     }
 
     /// Reads a result of [`Self::directory`].
     pub fn parse(directory: &str) -> Option<Self> {
-        let (volume, copy) = directory
+        let (volume, dataset_id) = directory
             .split_once('_')
             .map_or((directory, None), |(a, b)| (a, Some(b)));
 
         Some(Self {
             volume: VolumeName::new(volume),
-            copy: copy.map(DatasetId::new),
+            dataset_id: dataset_id.map(DatasetId::new),
         })
         .filter(Self::is_valid)
     }
 
     /// Whether [`Self::directory`] is one plain file name.
     pub fn is_valid(&self) -> bool {
-        directories::is_name(&self.volume) && self.copy.as_deref().is_none_or(directories::is_plain)
+        directories::is_name(&self.volume) && self.dataset_id.as_deref().is_none_or(directories::is_plain)
     }
 
     /// The name of its directory in [`ROOT`].
     pub fn directory(&self) -> String {
-        self.copy.as_ref().map_or_else(
+        self.dataset_id.as_ref().map_or_else(
             || self.volume.to_string(),
-            |copy| format!("{}_{copy}", self.volume),
+            |dataset_id| format!("{}_{dataset_id}", self.volume),
         )
     }
 
     /// The directory that pods see, relative to [`ROOT`].
     pub fn files(&self) -> String {
-        if self.copy.is_some() {
+        if self.dataset_id.is_some() {
             format!("{}/{FILES}", self.directory())
         } else {
             self.directory()
@@ -127,7 +129,7 @@ impl Dataset {
     pub fn assign(&self, volume: &mut Value, hostname: &str) {
         let path = format!("{ROOT}/{}", self.files());
 
-        let (other, field, source) = match self.copy {
+        let (other, field, source) = match self.dataset_id {
             Some(_) => ("spec.hostPath", "spec.local", json!({ "path": path })),
             None => (
                 "spec.local",
@@ -187,10 +189,10 @@ mod tests {
     fn a_volume_names_the_copy_that_it_was_assigned() {
         let mut volume = json!({"metadata": {"name": "pvc-u", "annotations": {PROVISIONED_BY: PROVISIONER}}});
 
-        for copy in [None, Some("first"), Some("a1"), None] {
+        for dataset_id in [None, Some("first"), Some("a1"), None] {
             let place = Dataset {
                 volume: VolumeName::new("pvc-u"),
-                copy: copy.map(DatasetId::new),
+                dataset_id: dataset_id.map(DatasetId::new),
             };
 
             place.assign(&mut volume, "host");

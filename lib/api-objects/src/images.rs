@@ -30,7 +30,7 @@ pub const SHARING: (&str, &str) = ("share-images", "false");
 /// The setting with the size of the pushed images of one namespace, and its default.
 pub const SIZE: (&str, &str) = ("pushed-images-size", "20Gi");
 /// Number of nodes that keep a pushed image.
-pub const COPIES: usize = 2;
+pub const REPLICAS: usize = 2;
 /// Number of blobs of one image. containerd mounts about 125 layers.
 pub const BLOBS_MAX: usize = 512;
 /// Number of undeletes of a namespace that a restore can go back with its images.

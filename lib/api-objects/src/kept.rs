@@ -12,11 +12,11 @@ use crate::directories::{self, annotation};
 use crate::ids::DatasetId;
 
 /// Annotation of a Node, as [`listing`] writes it.
-pub const COPIES: &str = "kontiki.local/kept-copies";
+pub const DATASETS: &str = "kontiki.local/kept-copies";
 /// Annotation of a volume: [`DatasetLineage::former`] in JSON.
 pub const FORMER: &str = "kontiki.local/former-copies";
 
-/// Datasets in [`COPIES`]. They add about 7 KiB to the Node object.
+/// Datasets in [`DATASETS`]. They add about 7 KiB to the Node object.
 const LISTED_MAX: usize = 100;
 /// Datasets in [`FORMER`]: enough for a search for the right moment. They add about 5 KiB to the volume.
 const FORMER_MAX: usize = 32;
@@ -27,7 +27,8 @@ pub struct HostDataset {
     /// The host name label of the node.
     pub host: String,
     /// As in [`Dataset`].
-    pub copy: Option<DatasetId>,
+    #[serde(rename = "copy")]
+    pub dataset_id: Option<DatasetId>,
 }
 
 /// The datasets that one version of a volume has had.
@@ -62,7 +63,7 @@ impl DatasetLineage {
     pub fn of(volume: &Value) -> Option<Self> {
         let named = HostDataset {
             host: directories::hostname(volume).to_owned(),
-            copy: Dataset::of(volume)?.copy,
+            dataset_id: Dataset::of(volume)?.dataset_id,
         };
 
         Some(Self {
@@ -89,7 +90,7 @@ fn former(volume: &Value) -> Vec<FormerDataset> {
         .unwrap_or_default()
 }
 
-/// The value of [`COPIES`] for datasets with the times of their last changes, the newest first.
+/// The value of [`DATASETS`] for datasets with the times of their last changes, the newest first.
 pub fn listing<'a>(kept: impl Iterator<Item = (&'a Dataset, Timestamp)>) -> Option<String> {
     let item = |(place, changed): (&Dataset, Timestamp)| {
         format!("{}={}", place.directory(), changed.as_millisecond())
@@ -103,7 +104,7 @@ pub fn listing<'a>(kept: impl Iterator<Item = (&'a Dataset, Timestamp)>) -> Opti
 pub fn last_change(node: &Value, place: &Dataset) -> Option<Timestamp> {
     let prefix = format!("{}=", place.directory());
 
-    let milliseconds = annotation(node, COPIES)?
+    let milliseconds = annotation(node, DATASETS)?
         .split(',')
         .find_map(|item| item.strip_prefix(&prefix))?;
 

@@ -166,10 +166,10 @@ pub fn volume_name(claim: &Value) -> String {
 }
 
 /// The volume for a claim. Without a dataset, it is a directory of the type hostPath.
-pub fn volume(claim: &Value, class: &Value, hostname: &str, copy: Option<&str>) -> Value {
+pub fn volume(claim: &Value, class: &Value, hostname: &str, dataset_id: Option<&str>) -> Value {
     let place = Dataset {
         volume: VolumeName::new(volume_name(claim)),
-        copy: copy.map(DatasetId::new),
+        dataset_id: dataset_id.map(DatasetId::new),
     };
 
     let policy = at(class, "reclaimPolicy")
@@ -194,7 +194,9 @@ pub fn volume(claim: &Value, class: &Value, hostname: &str, copy: Option<&str>) 
         volume["metadata"]["annotations"][FILE_SYSTEM.1] = file_system.into();
     }
 
-    if let Some(options) = at(class, "mountOptions").filter(|options| options.is_array() && copy.is_some()) {
+    if let Some(options) =
+        at(class, "mountOptions").filter(|options| options.is_array() && dataset_id.is_some())
+    {
         volume["spec"]["mountOptions"] = options.clone();
     }
 
@@ -212,7 +214,7 @@ mod tests {
         let claim = json!({"metadata": {"name": "data", "namespace": "a", "uid": "u"}});
         let class = json!({"metadata": {"name": "local"}, "parameters": {"fsType": "xfs"}});
 
-        for (copy, field, path) in [
+        for (dataset_id, field, path) in [
             (None, "spec.hostPath.path", "/var/lib/kontiki/volumes/pvc-u"),
             (
                 Some("first"),
@@ -220,7 +222,7 @@ mod tests {
                 "/var/lib/kontiki/volumes/pvc-u_first/mount/data",
             ),
         ] {
-            let volume = volume(&claim, &class, "h", copy);
+            let volume = volume(&claim, &class, "h", dataset_id);
             assert_eq!(str_at(&volume, field), path);
 
             assert_eq!(
@@ -234,7 +236,7 @@ mod tests {
 
     #[test]
     fn a_mount_option_of_the_class_applies_or_is_named() {
-        for (options, copy, applied, warning) in [
+        for (options, dataset_id, applied, warning) in [
             (json!(["noatime,noexec"]), Some("first"), 1, ""),
             (
                 json!(["noatime", "discard"]),
@@ -250,7 +252,7 @@ mod tests {
             ),
         ] {
             let class = json!({"mountOptions": options});
-            let volume = volume(&json!({"metadata": {"uid": "u"}}), &class, "h", copy);
+            let volume = volume(&json!({"metadata": {"uid": "u"}}), &class, "h", dataset_id);
             assert_eq!(strings_at(&volume, "spec.mountOptions").len(), applied, "{class}");
             let found = ignored_parameter(&class, &volume).unwrap_or_default();
 

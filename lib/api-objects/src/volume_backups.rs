@@ -106,17 +106,21 @@ pub fn is_ephemeral(claim: &Value) -> bool {
     list_at(claim, "metadata.ownerReferences").iter().any(is_its_pod)
 }
 
+/// A text that [`interval`] refuses.
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+#[error("expected a time of at least 1m, such as 15m or 6h, or never")]
+pub struct InvalidInterval;
+
 /// Reads a value of [`SETTING`] or [`INTERVAL`]. `None` is [`NEVER`].
 ///
 /// # Errors
-/// The text says what is expected.
-pub fn interval(text: &str) -> Result<Option<Duration>, &'static str> {
+/// The text is no time, or too short a time.
+pub fn interval(text: &str) -> Result<Option<Duration>, InvalidInterval> {
     if text.trim() == NEVER {
         return Ok(None);
     }
 
     let read = directories::age(text).filter(|interval| *interval >= INTERVAL_MIN);
 
-    read.map(Some)
-        .ok_or("expected a time of at least 1m, such as 15m or 6h, or never")
+    read.map(Some).ok_or(InvalidInterval)
 }

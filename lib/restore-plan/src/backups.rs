@@ -14,7 +14,7 @@ pub struct BackupCandidate {
     /// Why it was made.
     pub kind: BackupKind,
     /// The dataset that was read.
-    pub copy: Option<DatasetId>,
+    pub dataset_id: Option<DatasetId>,
     /// The other volumes that were backed up at this instant.
     pub partners: Vec<VolumeName>,
 }

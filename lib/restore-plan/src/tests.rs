@@ -16,7 +16,7 @@ fn second(second: i64) -> Timestamp {
 fn dataset(id: &str) -> HostDataset {
     HostDataset {
         host: "n".to_owned(),
-        copy: Some(DatasetId::new(id)),
+        dataset_id: Some(DatasetId::new(id)),
     }
 }
 
@@ -50,7 +50,7 @@ fn volume(name: &str, other: &str, facts: &[Fact]) -> VolumeStates {
         id: SnapshotId::new(at.to_string()),
         time: second(at),
         kind: BackupKind::Scheduled,
-        copy: None,
+        dataset_id: None,
         partners,
     };
 
@@ -241,7 +241,7 @@ fn the_latest_backup_is_one_of_the_present_copy_if_that_has_any() {
         let mut states = volume("a", "b", &facts);
 
         for (backup, id) in states.backups.iter_mut().flatten().zip(["first", "trial"]) {
-            backup.copy = Some(DatasetId::new(id));
+            backup.dataset_id = Some(DatasetId::new(id));
         }
 
         assert_eq!(
@@ -264,7 +264,7 @@ fn a_named_backup_has_its_own_data_and_no_later_one() {
         id: SnapshotId::new(format!("{kind:?} at {at}")),
         time: second(at),
         kind,
-        copy: None,
+        dataset_id: None,
         partners: Vec::new(),
     };
 

@@ -203,7 +203,7 @@ impl DataChoice {
 
 impl VolumeStates {
     /// Fills [`Self::held`] from the Node objects. `node_of` finds one by its host name label.
-    pub fn with_kept_copies(mut self, node_of: &dyn Fn(&str) -> Option<Value>) -> Self {
+    pub fn with_kept_datasets(mut self, node_of: &dyn Fn(&str) -> Option<Value>) -> Self {
         let mut copies = Vec::new();
 
         for DatasetLineage { named, former } in self.then.iter().chain(self.lineage()) {
@@ -224,7 +224,7 @@ impl VolumeStates {
             for at in of_host {
                 let place = Dataset {
                     volume: self.name.clone(),
-                    copy: at.copy.clone(),
+                    dataset_id: at.dataset_id.clone(),
                 };
 
                 let changed = kept::last_change(&node, &place);
@@ -273,7 +273,8 @@ impl VolumeStates {
 
     fn held(&self, at: &HostDataset) -> Option<&HeldDataset> {
         // The directory of a volume of the type hostPath can only be named again, on its own node.
-        let is_usable = at.copy.is_some() || self.lineage().is_some_and(|now| now.named.host == at.host);
+        let is_usable =
+            at.dataset_id.is_some() || self.lineage().is_some_and(|now| now.named.host == at.host);
         self.held.iter().find(|held| held.at == *at).filter(|_| is_usable)
     }
 
@@ -399,7 +400,7 @@ impl VolumeStates {
         backups::eligible(self.backups.as_ref()?, at, named)
             .into_iter()
             .max_by_key(|backup| {
-                let is_present = present.is_some_and(|present| present.copy == backup.copy);
+                let is_present = present.is_some_and(|present| present.dataset_id == backup.dataset_id);
 
                 (
                     is_whole(backup),

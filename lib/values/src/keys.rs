@@ -8,17 +8,25 @@ use json_tree::Value;
 /// Characters of a key that are compared. The cost of a comparison grows with the product of both lengths.
 const COMPARED_MAX: usize = 100;
 
+/// The keys of a file that its shape lacks.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{}", .messages.join("; "))]
+pub struct UnknownKeysError {
+    /// One for each key, as [`unknown`] returns them.
+    pub messages: Vec<String>,
+}
+
 /// Fails with one line that names every unknown key of the tree.
 ///
 /// # Errors
 /// The tree has keys that the shape lacks.
-pub fn check(tree: &Value, shape: &str) -> Result<(), String> {
-    let found = unknown(tree, shape, "");
+pub fn check(tree: &Value, shape: &str) -> Result<(), UnknownKeysError> {
+    let messages = unknown(tree, shape, "");
 
-    if found.is_empty() {
+    if messages.is_empty() {
         Ok(())
     } else {
-        Err(found.join("; "))
+        Err(UnknownKeysError { messages })
     }
 }
 

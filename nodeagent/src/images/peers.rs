@@ -415,8 +415,8 @@ impl PeerDownload<'_> {
         self.blob(&config.digest, None).await?;
         let bytes = self.peers.store.read_small(&config.digest).await?;
 
-        let ImageConfig { diff_ids, .. } =
-            ImageConfig::parse(&bytes, manifest.parts.len()).map_err(|why| invalid(&config.digest, why))?;
+        let ImageConfig { diff_ids, .. } = ImageConfig::parse(&bytes, manifest.parts.len())
+            .map_err(|why| invalid(&config.digest, why.to_string()))?;
 
         for layer in &manifest.parts {
             self.blob(&layer.digest, Some(layer.size)).await?;
@@ -445,7 +445,7 @@ impl PeerDownload<'_> {
         let bytes = self.peers.store.read_small(digest).await?;
 
         Ok((
-            ImageManifest::parse(&bytes).map_err(|why| invalid(digest, why))?,
+            ImageManifest::parse(&bytes).map_err(|why| invalid(digest, why.to_string()))?,
             bytes.len() as u64,
         ))
     }

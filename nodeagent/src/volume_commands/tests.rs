@@ -102,7 +102,7 @@ async fn no_order_changes_a_copy_that_a_volume_names_or_a_pod_has() {
     bench.api.put("/api/v1/persistentvolumes", volume);
 
     let invalid = Dataset {
-        copy: Some(DatasetId::new("../a")),
+        dataset_id: Some(DatasetId::new("../a")),
         ..named.clone()
     };
 

@@ -199,7 +199,7 @@ async fn of_copy(request: VolumeSetupRequest<'_>, place: &Dataset) -> Result<(),
     if !files.is_mounted()? {
         let writer = Some(request.pod).filter(|_| !only_reads(&request));
 
-        if place.copy.is_some() {
+        if place.dataset_id.is_some() {
             expansion::await_ending_pods(&request, &lock, &volume, |other| has_mounted(&request, other))
                 .await?;
         }
@@ -208,7 +208,7 @@ async fn of_copy(request: VolumeSetupRequest<'_>, place: &Dataset) -> Result<(),
         labels::of_built_in(&request, &opened).await?;
         mount(&opened, path)?;
 
-        if place.copy.is_some() {
+        if place.dataset_id.is_some() {
             mounts::restrict(path, &strings_at(&volume, "spec.mountOptions"))?;
         }
     }
@@ -307,7 +307,7 @@ async fn of_node(request: VolumeSetupRequest<'_>, spec: &Value) -> Result<(), Vo
 /// Enlarges a volume of the node that is mounted, if its PersistentVolume has grown.
 async fn expand_mounted(request: VolumeSetupRequest<'_>) -> Result<(), VolumeError> {
     let files = files(&request);
-    let place = files.place().filter(|place| place.copy.is_some());
+    let place = files.place().filter(|place| place.dataset_id.is_some());
 
     if place.is_none() && files.get(ClaimFact::Source).is_none() {
         return Ok(());

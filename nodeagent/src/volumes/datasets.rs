@@ -126,7 +126,7 @@ impl DatasetLock<'_> {
         let path = self.directory.files();
         let own = volume.clone();
 
-        if self.directory.place.copy.is_some() {
+        if self.directory.place.dataset_id.is_some() {
             self.provide(volume).await?;
         } else {
             let open = move |dataset: &DatasetDirectory| {
@@ -181,7 +181,7 @@ impl DatasetLock<'_> {
 
         let place = &self.directory.place;
         let bytes = datasets::bytes(volume);
-        let never_had_data = place.copy.as_deref() == Some(FIRST) && annotation(volume, USED).is_none();
+        let never_had_data = place.dataset_id.as_deref() == Some(FIRST) && annotation(volume, USED).is_none();
 
         match stage {
             DatasetStage::Absent if never_had_data => {
@@ -245,7 +245,7 @@ impl DatasetLock<'_> {
     ) -> Result<OpenDataset, VolumeError> {
         let dataset = self.directory.place.directory();
 
-        if self.directory.place.copy.is_none() {
+        if self.directory.place.dataset_id.is_none() {
             return Err(DatasetError::InvalidName { dataset }.into());
         }
 
@@ -512,7 +512,7 @@ pub async fn sweep(shared: &AgentContext) -> io::Result<()> {
     let places: Vec<Dataset> = files
         .iter()
         .filter_map(|file| Dataset::parse(file.strip_prefix(NEW).unwrap_or(file)))
-        .filter(|place| place.copy.is_some())
+        .filter(|place| place.dataset_id.is_some())
         .collect();
 
     let table = if places.is_empty() {
@@ -631,7 +631,7 @@ pub fn space(room: VolumeDiskSpace, datasets: &[ListedDataset], loose: u64) -> V
 
     VolumeSpace {
         bytes,
-        has_images: volume_file::support(Path::new(ROOT)).obstacle.is_none(),
+        has_volume_files: volume_file::support(Path::new(ROOT)).obstacle.is_none(),
         is_advisory: false,
     }
 }
@@ -675,7 +675,7 @@ fn missing(place: &Dataset, volume: &Value) -> DatasetError {
     let mut advice =
         format!("restore it with `kontiki restore --volumes --at TIME pvc/{claim} -n {namespace}`");
 
-    if place.copy.as_deref() == Some(FIRST) {
+    if place.dataset_id.as_deref() == Some(FIRST) {
         advice += &format!(
             ", or start with an empty one: kubectl annotate pv {} {USED}-",
             place.volume

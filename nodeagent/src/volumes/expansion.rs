@@ -108,7 +108,7 @@ pub(super) async fn of_copy(
     claim: &Value,
     volume: &Value,
 ) -> Result<(), VolumeError> {
-    let Some(place) = Dataset::of(volume).filter(|place| place.copy.is_some()) else {
+    let Some(place) = Dataset::of(volume).filter(|place| place.dataset_id.is_some()) else {
         return Ok(());
     };
 

@@ -241,7 +241,7 @@ pub(super) fn release(pod_dir: &Path) -> Result<(), VolumeError> {
 pub(super) fn pods_with(pods: &Path, place: &Dataset, files: &Path) -> io::Result<BTreeSet<String>> {
     // A volume file that has shut down shows no identity. It needs none: each pod with a named dataset has a record.
     let own = identity(files).or_else(|error| {
-        if place.copy.is_some() {
+        if place.dataset_id.is_some() {
             Ok(None)
         } else {
             Err(error)

@@ -127,9 +127,9 @@ impl Reclaimer<'_> {
         let kept_datasets = deleted::kept_datasets().await?;
 
         if [unused.as_ref(), deleted.as_ref(), kept_datasets.as_ref()]
-            != [UNUSED, KEPT, kept::COPIES].map(annotation)
+            != [UNUSED, KEPT, kept::DATASETS].map(annotation)
         {
-            let annotations = json!({ UNUSED: unused, KEPT: deleted, kept::COPIES: kept_datasets });
+            let annotations = json!({ UNUSED: unused, KEPT: deleted, kept::DATASETS: kept_datasets });
             let version = &node.metadata.resource_version;
 
             patch_node(
@@ -159,7 +159,7 @@ impl Reclaimer<'_> {
         for dataset in datasets::list()
             .unwrap_or_default()
             .iter()
-            .filter(|dataset| dataset.place.copy.is_some())
+            .filter(|dataset| dataset.place.dataset_id.is_some())
         {
             if let Ok(Some(volume)) = deleted::volume(self.shared, &dataset.place.volume).await
                 && Dataset::of(&volume).as_ref() == Some(&dataset.place)
@@ -235,7 +235,7 @@ async fn set_aside(shared: &AgentContext, name: &str) -> io::Result<bool> {
 
     let place = Dataset::of(&volume).unwrap_or_else(|| Dataset {
         volume: VolumeName::new(name),
-        copy: None,
+        dataset_id: None,
     });
 
     datasets::lock(shared, &place)

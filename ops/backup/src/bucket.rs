@@ -86,11 +86,6 @@ pub fn validate_url(url: &str) -> Result<(), InvalidBucketUrl> {
     }
 }
 
-/// As [`validate_url`], with the text that a parser of flags returns.
-pub fn check_url(url: &str) -> Result<(), String> {
-    validate_url(url).map_err(|error| error.to_string())
-}
-
 /// The scheme, the bucket and the name.
 fn split(url: &str) -> Option<(&str, &str, Name)> {
     let (scheme, rest) = url

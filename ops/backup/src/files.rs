@@ -5,7 +5,6 @@
 
 use std::fs::{self, File};
 use std::io::{self, BufReader, BufWriter, Read, Write};
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -13,7 +12,7 @@ use command::machine;
 use raft_store::Env;
 
 use crate::bucket::{ArchiveAppender, Bucket};
-pub use crate::bucket::{InvalidBucketUrl, check_url, is_url, validate_url};
+pub use crate::bucket::{InvalidBucketUrl, is_url, validate_url};
 
 /// A temporary file that has not changed for this long has no writer. Several hosts with different clocks can share a directory.
 const WRITE_PAUSE_MAX: Duration = Duration::from_hours(24);
@@ -89,30 +88,16 @@ pub(crate) fn write(path: &Path, content: WriteContent<'_>) -> io::Result<u64> {
 
 /// Writes a private file under the unused name `unfinished`, and durably renames it to `path`.
 ///
-/// [`durable::write`] does not fit here, because it reuses temporary names and relies on locks. Several hosts write into one
-/// directory of backups, and on a mount such as NFS with `nolock`, one host does not see the locks of another.
+/// Several hosts write into one directory of backups. On a mount such as NFS with `nolock`, one does not see the locks of another,
+/// so the temporary names are random.
 pub(crate) fn write_and_rename(unfinished: &Path, path: &Path, content: WriteContent<'_>) -> io::Result<()> {
-    let file = File::options()
-        .create_new(true)
-        .write(true)
-        .mode(durable::PRIVATE)
-        .open(unfinished)?;
-    machine::give(unfinished);
+    durable::write_through(unfinished, path, durable::PRIVATE, |file| {
+        machine::give(unfinished);
 
-    let result = write_synced(file, content).and_then(|()| durable::rename(unfinished, path));
-
-    if result.is_err() {
-        // The first error is the one to report.
-        let _ = fs::remove_file(unfinished);
-    }
-
-    result
-}
-
-fn write_synced(file: File, content: WriteContent<'_>) -> io::Result<()> {
-    let mut writer = BufWriter::new(file);
-    content(&mut writer)?;
-    writer.into_inner()?.sync_all()
+        let mut writer = BufWriter::new(file);
+        content(&mut writer)?;
+        writer.flush()
+    })
 }
 
 /// Removes the temporary files that [`write`] has left in a directory when its process was killed. A failure only wastes space.

@@ -274,7 +274,7 @@ impl RestoreSelection {
         plan.require_namespace(named.as_ref(), &self.namespace, states)?;
 
         let rules = restoration::plan(restoration::RestorationRequest {
-            way: RestoreMode::Restore,
+            mode: RestoreMode::Restore,
             now: StateAtRevision { view: now, open },
             then: StateAtRevision { view: then, open },
             keys: &keys,

@@ -40,7 +40,7 @@ impl ServerHistory for Store {
 }
 
 fn read<T>(store: &Store, work: impl FnOnce(&mut HistoryReader) -> io::Result<T>) -> Option<T> {
-    let mut reader = store.past().reader();
+    let mut reader = store.history().reader();
 
     // The recent changes can be read also while the older deletions are being written.
     drop(reader.include_deletions());
@@ -53,7 +53,7 @@ fn read<T>(store: &Store, work: impl FnOnce(&mut HistoryReader) -> io::Result<T>
 /// The last revision up to a time. `None` if the history begins later.
 pub(crate) fn revision_at(store: &Store, time: Timestamp) -> io::Result<Option<Revision>> {
     store
-        .past()
+        .history()
         .reader()
         .revision_at("namespaces", time.as_microsecond())
 }
@@ -65,7 +65,7 @@ pub(crate) fn state_at(
     namespace: &str,
     revision: Revision,
 ) -> io::Result<Option<(View, Timestamp)>> {
-    let mut reader = store.past().reader();
+    let mut reader = store.history().reader();
     let oldest = reader.oldest();
     let newest = reader.now().revision();
 

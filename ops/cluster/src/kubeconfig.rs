@@ -276,9 +276,10 @@ impl KubeconfigClient {
 
         let why = match tokio::time::timeout(within, asking).await {
             Ok(Ok(answer)) => return Ok(answer),
-            Ok(Err(error)) => first_line(&error)
-                .trim_start_matches(&format!("{}: ", self.server()))
-                .to_owned(),
+            Ok(Err(error)) => match error.downcast_ref::<apiserver::RemoteRequestError>() {
+                Some(failed) if failed.url == self.server() => first_line(&failed.reason),
+                _ => first_line(&error),
+            },
             Err(_) => format!("no response within {within:?}"),
         };
 

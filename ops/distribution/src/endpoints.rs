@@ -48,7 +48,7 @@ impl ImageDistribution {
     }
 
     /// Keeps each pushed image on two nodes whenever this server leads.
-    pub fn keep_copies(self: Arc<Self>) -> BoxFuture<'static, ()> {
+    pub fn keep_replicas(self: Arc<Self>) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let mut leadership = self.cluster.store.leadership();
 

@@ -240,7 +240,7 @@ impl<'a> AuthorizedPush<'a> {
                     .into_iter()
                     .filter(|node| *node != record.image.nodes[0]);
 
-                let others: Vec<_> = others.take(api_objects::images::COPIES).collect();
+                let others: Vec<_> = others.take(api_objects::images::REPLICAS).collect();
                 record.image.nodes.extend(others);
             }
 
@@ -451,8 +451,8 @@ impl ManifestWalk<'_> {
 
         let bytes = self.read(&config.blob()).await?;
 
-        let parsed =
-            ImageConfig::parse(&bytes, manifest.parts.len()).map_err(|why| invalid(&config.digest, &why))?;
+        let parsed = ImageConfig::parse(&bytes, manifest.parts.len())
+            .map_err(|why| invalid(&config.digest, &why.to_string()))?;
 
         self.platforms
             .extend(Some(parsed.platform.name()).filter(|_| parsed.platform.os == "linux"));
@@ -462,7 +462,7 @@ impl ManifestWalk<'_> {
 
     async fn manifest(&mut self, blob: &ImageBlob) -> Result<ImageManifest, EndpointError> {
         self.add(blob)?;
-        ImageManifest::parse(&self.read(blob).await?).map_err(|why| invalid(&blob.digest, &why))
+        ImageManifest::parse(&self.read(blob).await?).map_err(|why| invalid(&blob.digest, &why.to_string()))
     }
 
     fn add(&mut self, blob: &ImageBlob) -> Result<(), EndpointError> {

@@ -209,7 +209,8 @@ impl DigestResolver {
         let bytes = body(response, manifest::BYTES_MAX).await?;
 
         // A proxy may respond with a page of its own.
-        let root = manifest::ImageManifest::parse(&bytes).map_err(DigestError::Unavailable)?;
+        let root = manifest::ImageManifest::parse(&bytes)
+            .map_err(|why| DigestError::Unavailable(why.to_string()))?;
         let digest = format!("sha256:{:x}", Sha256::digest(&bytes));
 
         let entries = root

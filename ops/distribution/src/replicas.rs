@@ -8,7 +8,7 @@ use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use api_objects::images::{COPIES, ImageBlob};
+use api_objects::images::{ImageBlob, REPLICAS};
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
@@ -109,7 +109,7 @@ pub(crate) async fn repair(
         }
     }
 
-    let lacks_replica = (1..COPIES).contains(&complete.len());
+    let lacks_replica = (1..REPLICAS).contains(&complete.len());
 
     let candidates = if lacks_replica {
         cluster.state().candidates(&image.namespace, CANDIDATES_MAX)
@@ -254,8 +254,8 @@ async fn reconcile(cluster: &ClusterAccess, key: String, is_surplus: bool, led: 
 
 /// A node that may still have the image stays in the record until enough others are known to have it.
 fn next_nodes(recorded: &[String], mut complete: Vec<String>, emptied: &[String]) -> Vec<String> {
-    if complete.len() >= COPIES {
-        complete.truncate(COPIES);
+    if complete.len() >= REPLICAS {
+        complete.truncate(REPLICAS);
         return complete;
     }
 
@@ -268,10 +268,10 @@ fn next_nodes(recorded: &[String], mut complete: Vec<String>, emptied: &[String]
 
 /// A node removes the blobs that no record assigns to it, so a wrong change of the nodes can lose an image.
 fn check_placement(before: &[String], after: &[String], complete_count: usize, emptied: &[String]) {
-    if complete_count >= COPIES {
+    if complete_count >= REPLICAS {
         assert_eq!(
             after.len(),
-            COPIES,
+            REPLICAS,
             "a repaired image has the wanted number of replicas"
         );
         return;
@@ -296,7 +296,7 @@ impl ReplicaSurvey {
 
         let mut urgent = Vec::new();
         let mut others = Vec::new();
-        let wanted = COPIES.min(state.view.count("nodes", None));
+        let wanted = REPLICAS.min(state.view.count("nodes", None));
         let blob_age = LazyCell::new(|| state.blob_age());
         let mut orphaned = Vec::new();
 

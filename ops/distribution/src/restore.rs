@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use api_objects::images::{COPIES, PushedImageRecord};
+use api_objects::images::{PushedImageRecord, REPLICAS};
 use axum::body::Body;
 use command::failure::{Failure, FailureContext as _};
 use futures::StreamExt as _;
@@ -238,7 +238,7 @@ impl ImageRestorer<'_> {
             );
 
             // The earlier nodes may come back with it.
-            nodes.truncate(COPIES);
+            nodes.truncate(REPLICAS);
             nodes.insert(0, node);
             current.write(self.cluster).await?;
         }

@@ -185,7 +185,8 @@ impl<'a> ImageReader<'a> {
             )));
         }
 
-        let parsed = ImageConfig::parse(&bytes, layers.len()).map_err(|why| invalid(&shown(config), &why))?;
+        let parsed = ImageConfig::parse(&bytes, layers.len())
+            .map_err(|why| invalid(&shown(config), &why.to_string()))?;
         let config = json!({"mediaType": CONFIG_TYPES[0], "digest": digest, "size": content.size});
         self.added.insert(digest, content);
         let mut described = Vec::new();
@@ -254,7 +255,7 @@ impl<'a> ImageReader<'a> {
         };
 
         let manifest = ImageManifest::parse(&bytes)
-            .map_err(|why| invalid(&format!("the manifest {}", descriptor.digest), &why))?;
+            .map_err(|why| invalid(&format!("the manifest {}", descriptor.digest), &why.to_string()))?;
 
         let Some(config) = &manifest.config else {
             if depth == DEPTH_MAX {
@@ -293,7 +294,8 @@ impl<'a> ImageReader<'a> {
         };
 
         let parsed = ImageConfig::parse(&bytes, manifest.parts.len());
-        let parsed = parsed.map_err(|why| invalid(&format!("the configuration {}", config.digest), &why))?;
+        let parsed = parsed
+            .map_err(|why| invalid(&format!("the configuration {}", config.digest), &why.to_string()))?;
 
         if parsed.platform.os != "linux" {
             parts.omit(&parsed.platform.name());

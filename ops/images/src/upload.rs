@@ -58,7 +58,7 @@ pub enum PushStage<'a> {
         total: u64,
     },
     /// It waits until a second node has the image.
-    Copying,
+    Replicating,
     /// It begins again after this failure.
     Retrying(&'a Failure),
 }
@@ -207,7 +207,7 @@ impl<'a, S: PushTransport> ImageUpload<'a, S> {
             std::pin::pin!(self.post::<images::PushedImage>("commit", &query, Vec::new(), patience));
 
         loop {
-            report(PushStage::Copying);
+            report(PushStage::Replicating);
 
             if let Ok(committed) = timeout(REPORT_EVERY, &mut committing).await {
                 return committed;

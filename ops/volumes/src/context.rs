@@ -137,7 +137,7 @@ impl VolumeOpsContext {
 
     /// Whether all servers understand datasets.
     pub fn is_enabled(&self) -> bool {
-        self.store.has(Feature::VolumeCopies)
+        self.store.has(Feature::Datasets)
     }
 
     /// The entry of this server in [`VolumeOpsContext::servers`]. If it is not listed, its id is also its name.

@@ -23,7 +23,7 @@ pub enum Feature {
     IngressAnnotations,
     /// The settings `sized-volumes` and `volume-backup-interval`, and operations on volumes. An earlier leader would not delete
     /// the new volumes, and would schedule pods to a volume that is being moved.
-    VolumeCopies,
+    Datasets,
     /// The state hash in the form [`crate::HashForm::Xxh3`], and snapshots that have this hash and store similar objects as edits.
     /// Earlier versions could neither compare the hash nor read the snapshots and backups.
     CompactState,
@@ -43,7 +43,7 @@ impl Feature {
         Self::LeveledSnapshots,
         Self::AccessSettings,
         Self::IngressAnnotations,
-        Self::VolumeCopies,
+        Self::Datasets,
         Self::CompactState,
         Self::Witnesses,
         Self::Images,
@@ -56,7 +56,7 @@ impl Feature {
             Self::LeveledSnapshots => 1,
             Self::AccessSettings => 2,
             Self::IngressAnnotations => 3,
-            Self::VolumeCopies | Self::CompactState | Self::Witnesses | Self::Images => 4,
+            Self::Datasets | Self::CompactState | Self::Witnesses | Self::Images => 4,
             Self::Preview => 5,
         }
     }

@@ -22,13 +22,27 @@ use crate::member_id::MemberId;
 /// How long a member may take to say which feature level it supports. A leader first waits for a quorum.
 const ANSWER_MAX: Duration = Duration::from_secs(3);
 
+/// The reason why the feature level of a member is unknown.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum NoAnswerError {
+    /// The caller lists the members without asking them.
+    #[error("the member was not asked")]
+    NotAsked,
+    /// The request has failed.
+    #[error("{reason}")]
+    Request {
+        /// The message of the transport.
+        reason: String,
+    },
+}
+
 /// A member with its answer: the feature levels that it supports, and how much of the log it has.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberLevel {
     /// The member.
     pub member: MemberInfo,
-    /// The highest feature level that the member supports, or the reason why it did not answer, as a text for the user.
-    pub supported: Result<u32, String>,
+    /// The highest feature level that the member supports.
+    pub supported: Result<u32, NoAnswerError>,
     /// Index of the last entry in the member's log, if the member has answered and its version sends it.
     pub last_index: Option<u64>,
     /// The version of the member's program, under the same condition.
@@ -87,10 +101,10 @@ impl MemberLevel {
                 supported,
                 wanted,
             }),
-            Err(reason) => Err(RaiseLevelError::Unanswered {
+            Err(error) => Err(RaiseLevelError::Unanswered {
                 member,
                 address,
-                reason,
+                reason: error.to_string(),
             }),
         }
     }
@@ -126,7 +140,9 @@ impl Member {
                 member,
                 supported: asked
                     .map(|reply| reply.feature_level)
-                    .map_err(|error| error.to_string()),
+                    .map_err(|error| NoAnswerError::Request {
+                        reason: error.to_string(),
+                    }),
                 last_index,
                 version,
                 skew_ms,

@@ -61,7 +61,7 @@ async fn a_survivor_keeps_its_objects_and_gets_new_revisions() {
         };
 
         let first = store
-            .past()
+            .history()
             .reader()
             .view_at(&[all], Revision(last.0 - 1))
             .expect("readable");

@@ -61,7 +61,7 @@ fn witnesses(store: &Store) -> Vec<MemberId> {
 
 fn leaders(store: &Store) -> Vec<u64> {
     store
-        .vitals()
+        .raft_metrics()
         .elections()
         .iter()
         .map(|election| election.leader)

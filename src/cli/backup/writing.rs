@@ -32,7 +32,7 @@ pub(super) struct VolumeInclusionFlags {
 }
 
 /// Checks the value of `--volumes-every`.
-pub(super) fn interval(text: &str) -> Result<String, &'static str> {
+pub(super) fn interval(text: &str) -> Result<String, volume_backups::InvalidInterval> {
     volume_backups::interval(text).map(|_| text.trim().to_owned())
 }
 

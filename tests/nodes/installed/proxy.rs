@@ -153,7 +153,7 @@ fn commands_use_the_proxy_of_their_kubeconfig_or_prefer_that_of_the_environment(
             .output()?;
 
         let errors = String::from_utf8_lossy(&output.stderr);
-        let mut asked: Vec<_> = outside.asked.try_iter().into_iter().collect();
+        let mut asked: Vec<_> = outside.asked.try_iter().collect();
         asked.dedup();
         assert_eq!(asked, expected, "{host} with {exceptions:?}: {errors}");
         assert!(!errors.contains("hidden"), "{errors}");

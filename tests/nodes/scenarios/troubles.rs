@@ -61,7 +61,7 @@ fn every_row_has_a_provocation_or_a_reason() -> Result<()> {
     }
 
     let rows = rows(&page);
-    let differing: Vec<_> = rows.symmetric_difference(&listed).into_iter().collect();
+    let differing: Vec<_> = rows.symmetric_difference(&listed).collect();
 
     assert!(
         differing.is_empty(),

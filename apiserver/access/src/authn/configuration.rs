@@ -187,7 +187,7 @@ impl AuthenticationConfiguration {
         own_issuers: &[&str],
     ) -> Result<AuthenticationConfiguration, ConfigurationError> {
         check_kind(tree, KIND)?;
-        values::keys::check(tree, SHAPE).map_err(ConfigurationError::Shape)?;
+        values::keys::check(tree, SHAPE).map_err(|error| ConfigurationError::Shape(error.to_string()))?;
         let read = AuthenticationConfiguration::deserialize(tree);
         let configuration = read.map_err(|error| ConfigurationError::Shape(error.to_string()))?;
         let errors = configuration.errors(own_issuers);

@@ -142,10 +142,13 @@ impl AuditPolicy {
         let (tree, _) = schema::decode::yaml(text.as_bytes()).map_err(|error| error.to_string())?;
 
         // With a misspelled field, a policy could record less than intended.
-        values::keys::check(&tree, SHAPE)?;
+        values::keys::check(&tree, SHAPE).map_err(|error| error.to_string())?;
 
         if let Err(unknown) = values::keys::check(&tree, SHAPE_OF_RESOURCES) {
-            tracing::warn!(unknown, "ignoring fields of the audit policy");
+            tracing::warn!(
+                unknown = unknown.to_string(),
+                "ignoring fields of the audit policy"
+            );
         }
 
         if tree["apiVersion"] != "audit.k8s.io/v1" || tree["kind"] != "Policy" {

@@ -8,8 +8,8 @@ use values::metrics::{MetricsPage, label};
 pub(crate) fn write(store: &Store, memory_bytes_max: usize, now: Timestamp, out: &mut MetricsPage) {
     raft(store, out);
     let view = store.view();
-    let oldest = store.past().oldest();
-    let retention = store.past().retention();
+    let oldest = store.history().oldest();
+    let retention = store.history().retention();
     let reach = (now.as_microsecond() - oldest.time_us) / 1_000_000;
 
     out.gauge(
@@ -39,7 +39,7 @@ pub(crate) fn write(store: &Store, memory_bytes_max: usize, now: Timestamp, out:
     out.gauge(
         "kontiki_store_history_bytes",
         "Size of the history on the disk.",
-        store.past().bytes(),
+        store.history().bytes(),
     );
 
     out.gauge(
@@ -95,7 +95,7 @@ pub(crate) fn write(store: &Store, memory_bytes_max: usize, now: Timestamp, out:
 
 fn raft(store: &Store, out: &mut MetricsPage) {
     let progress = store.progress();
-    let raft_metrics = store.vitals();
+    let raft_metrics = store.raft_metrics();
     let is_led = store.leader().is_some() && store.in_contact(std::time::Duration::from_secs(5));
 
     out.gauge(

@@ -21,7 +21,7 @@ pub(super) fn validate(review: &PluginRequest<'_>, object: &Tree, old: Option<&T
 
     interval(text).map(drop).map_err(|why| {
         let path = field::FieldPath::new("metadata.annotations");
-        let error = field::invalid(&path.key(INTERVAL), text, why);
+        let error = field::invalid(&path.key(INTERVAL), text, why.to_string());
 
         ApiError::invalid(
             "",

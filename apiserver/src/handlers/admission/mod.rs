@@ -151,7 +151,7 @@ impl<'a> WriteAttributes<'a> {
             reach: server.reach(),
             permissions: &server.permissions,
             metrics: &server.metrics.admission,
-            switches: &server.config.switches,
+            server_options: &server.config.server_options,
             processors: &server.bodies.processors,
         };
 
@@ -359,13 +359,13 @@ pub(crate) fn prepare_binding(
     binding: &mut Tree,
 ) -> ApiResult<()> {
     let view = context.server.store.view();
-    let switches = &context.server.config.switches;
+    let server_options = &context.server.config.server_options;
 
-    if switches.has(AdmissionPlugin::NamespaceLifecycle) {
+    if server_options.has(AdmissionPlugin::NamespaceLifecycle) {
         namespace_lifecycle::admit_binding(&view, kind, context.namespace(), binding)?;
     }
 
-    if switches.has(AdmissionPlugin::PodTopologyLabels) {
+    if server_options.has(AdmissionPlugin::PodTopologyLabels) {
         topology_labels::mutate_binding(&view, binding);
     }
 
@@ -420,7 +420,7 @@ impl<'a> PluginRequest<'a> {
         plugin: AdmissionPlugin,
         run: impl FnOnce(&mut Self) -> ApiResult<()>,
     ) -> ApiResult<()> {
-        if self.context.server.config.switches.has(plugin) {
+        if self.context.server.config.server_options.has(plugin) {
             run(self)
         } else {
             Ok(())
@@ -429,7 +429,7 @@ impl<'a> PluginRequest<'a> {
 
     /// Runs a plugin that only changes the object, if it is enabled.
     fn change(&self, plugin: AdmissionPlugin, change: impl FnOnce(&Self)) {
-        if self.context.server.config.switches.has(plugin) {
+        if self.context.server.config.server_options.has(plugin) {
             change(self);
         }
     }
@@ -551,9 +551,9 @@ pub(crate) fn validate(review: &mut PluginRequest<'_>, object: &Tree, old: Optio
         })?;
     }
 
-    let switches = &review.context.server.config.switches;
+    let server_options = &review.context.server.config.server_options;
 
-    if !switches.allows_privileged {
+    if !server_options.allows_privileged {
         optional::refuse_privileged(review, object)?;
     }
 
@@ -617,7 +617,7 @@ pub(crate) fn validate(review: &mut PluginRequest<'_>, object: &Tree, old: Optio
     policy::validate_params(review, object, old)?;
 
     // The remaining checks are Kontiki's own, and a standalone server behaves like upstream's.
-    if switches.is_standalone() {
+    if server_options.is_standalone() {
         return Ok(());
     }
 

@@ -120,7 +120,7 @@ fn refusal_of_mark(review: &PluginRequest<'_>, object: &Tree, old: Option<&Tree>
         Some(format!(
             "a change of the setting {SETTING} needs all permissions in the cluster"
         ))
-    } else if before.is_empty() && server.config.has_real_nodes && !server.store.has(Feature::VolumeCopies) {
+    } else if before.is_empty() && server.config.has_real_nodes && !server.store.has(Feature::Datasets) {
         Some(format!(
             "servers of the previous version would not apply {SETTING}; first run `kontiki upgrade commit`"
         ))

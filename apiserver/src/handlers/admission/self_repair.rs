@@ -13,7 +13,7 @@ const LEASE_NAMESPACES: [&str; 2] = ["kube-system", "kube-node-lease"];
 pub(super) fn is_system_lease(target: &WriteTarget<'_>) -> bool {
     let resource = &target.kind.resource;
 
-    !target.cluster.switches.is_standalone()
+    !target.cluster.server_options.is_standalone()
         && resource.group == "coordination.k8s.io"
         && resource.plural == "leases"
         && LEASE_NAMESPACES.contains(&target.namespace)
@@ -29,7 +29,7 @@ pub(super) fn is_configuration(target: &WriteTarget<'_>) -> bool {
 pub(super) fn reports_state(target: &WriteTarget<'_>) -> bool {
     let resource = &target.kind.resource;
 
-    !target.cluster.switches.is_standalone()
+    !target.cluster.server_options.is_standalone()
         && matches!(
             (resource.group.as_str(), resource.plural.as_str(), target.sub),
             ("", "nodes" | "endpoints", _)

@@ -26,7 +26,7 @@ pub(crate) async fn await_default_account(context: &RequestContext, kind: &Serve
         && context
             .server
             .config
-            .switches
+            .server_options
             .has(AdmissionPlugin::ServiceAccount)
         && context.staging.is_none()
         && matches!(tree::str_at(pod, "spec.serviceAccountName"), "" | "default")

@@ -81,7 +81,7 @@ fn conflicts(
     }
 
     // The previous version refuses all changes of the settings while a name is there that it does not know, whatever its value.
-    if lacks(Feature::VolumeCopies) {
+    if lacks(Feature::Datasets) {
         let is_new = |name: &&str| {
             let value = object["data"].get(*name);
             value.is_some() && value != old.and_then(|old| old["data"].get(*name))

@@ -21,8 +21,8 @@ pub(super) fn report(server: &ApiServerState) -> Tree {
     let store = &server.store;
     let view = store.view();
     let progress = store.progress();
-    let raft_metrics = store.vitals();
-    let past = store.past();
+    let raft_metrics = store.raft_metrics();
+    let past = store.history();
 
     let election = |election: raft_store::raft_metrics::ObservedElection| {
         let time = history::time(i64::try_from(election.time.as_micros()).unwrap_or_default());

@@ -102,13 +102,13 @@ pub(crate) async fn read<T: Send + 'static>(
             .map_err(|error| ApiError::Unavailable(error.to_string()))?;
     }
 
-    let oldest = store.past().oldest();
+    let oldest = store.history().oldest();
 
     match context
         .scan(move |context| work(context, &mut reader(context)))
         .await
     {
-        Err(ApiError::Internal(_)) if store.past().oldest() != oldest => Err(ApiError::Unavailable(
+        Err(ApiError::Internal(_)) if store.history().oldest() != oldest => Err(ApiError::Unavailable(
             "a part of the history has expired while it was being read; try again".to_owned(),
         )),
         read => read,
@@ -117,7 +117,7 @@ pub(crate) async fn read<T: Send + 'static>(
 
 /// A reader that spends the budget of the scan.
 fn reader(context: &RequestContext) -> HistoryReader {
-    let reader = context.server.store.past().reader();
+    let reader = context.server.store.history().reader();
 
     let Some(budget) = context.scan_budget.clone() else {
         return reader;

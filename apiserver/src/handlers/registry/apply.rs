@@ -127,7 +127,7 @@ impl ApplyConfiguration {
         let old = &*stored.map_or_else(|| Cow::Owned(decode::zero(&kind.schema)), Cow::Borrowed);
         let complete = stored.filter(|_| update::is_read_complete(kind));
 
-        if context.server.config.switches.is_standalone() {
+        if context.server.config.server_options.is_standalone() {
             refuse_removed_versions(kind, old)?;
         }
 

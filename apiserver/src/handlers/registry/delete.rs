@@ -309,7 +309,7 @@ fn plan(context: &RequestContext, kind: &ServedKind, old: &Tree, options: &Delet
         let mut options = options.deletion();
 
         // Without a garbage collector, nothing would remove a finalizer that the options add.
-        if !context.server.config.switches.collects_garbage {
+        if !context.server.config.server_options.collects_garbage {
             options.propagation = Some(present_propagation(old));
             options.orphan_dependents = None;
         }

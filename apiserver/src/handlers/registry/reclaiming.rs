@@ -1,7 +1,7 @@
 //! Recognizes the writes that delete a built-in volume. They pass on a full disk, because its data may be what fills the disk.
 
 use api_objects::directories::{self, KEPT, UNUSED};
-use api_objects::kept::COPIES;
+use api_objects::kept::DATASETS;
 use api_objects::tree::{remove, str_at};
 use json_tree::Value;
 use mvcc::StoredObject;
@@ -33,7 +33,7 @@ fn is_step(old: Value, new: Value) -> bool {
             .cloned()
             .unwrap_or_default();
 
-        annotations.retain(|key, _| key != UNUSED && key != KEPT && key != COPIES);
+        annotations.retain(|key, _| key != UNUSED && key != KEPT && key != DATASETS);
         remove(&mut node, "metadata.annotations");
         remove(&mut node, "metadata.managedFields");
         (node, annotations)
@@ -73,7 +73,7 @@ mod tests {
             ),
             (
                 node(json!({"annotations": {UNUSED: "pvc-a"}})),
-                node(json!({"annotations": {KEPT: "pvc-a", COPIES: "a"}})),
+                node(json!({"annotations": {KEPT: "pvc-a", DATASETS: "a"}})),
                 true,
             ),
             (

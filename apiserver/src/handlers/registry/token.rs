@@ -113,7 +113,7 @@ fn shorten(context: &RequestContext, request: &mut Tree) {
     if let Some(most) = context
         .server
         .config
-        .switches
+        .server_options
         .token_seconds_max
         .filter(|most| wanted > *most)
     {

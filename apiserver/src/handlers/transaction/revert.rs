@@ -140,7 +140,7 @@ fn find(context: &RequestContext, reader: &mut HistoryReader) -> ApiResult<Rever
     let keys = [key.clone()].into();
 
     let selection = RestorationScope {
-        way: RestoreMode::Revert,
+        mode: RestoreMode::Revert,
         named: (kind, &key),
         keys: &keys,
         then: &then,

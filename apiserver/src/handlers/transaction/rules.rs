@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 
 /// The objects that come back.
 pub(super) struct RestorationScope<'a> {
-    pub(super) way: RestoreMode,
+    pub(super) mode: RestoreMode,
     /// The object that the user has named, and its kind.
     pub(super) named: (&'a ServedKind, &'a Key),
     pub(super) keys: &'a BTreeSet<Key>,
@@ -35,7 +35,7 @@ impl RestorationScope<'_> {
         let (kind, key) = self.named;
 
         let plan = restoration::plan(RestorationRequest {
-            way: self.way,
+            mode: self.mode,
             now: StateAtRevision {
                 view: now,
                 open: &open,

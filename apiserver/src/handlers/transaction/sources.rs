@@ -218,7 +218,7 @@ pub(super) fn data_of(
     };
 
     let inventory = RestoreInventory {
-        volumes: vec![vec![states.with_kept_copies(&node_of)]],
+        volumes: vec![vec![states.with_kept_datasets(&node_of)]],
         ..RestoreInventory::default()
     };
 

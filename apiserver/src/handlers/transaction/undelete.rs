@@ -103,7 +103,7 @@ pub(crate) async fn undelete(context: &RequestContext) -> ApiResult<Tree> {
 
 /// While another namespace writes much, the history removes files that are being read, or is still saving their deletions.
 async fn read(context: &RequestContext) -> ApiResult<RestoreSet> {
-    let past = context.server.store.past();
+    let past = context.server.store.history();
     let mut attempts = 0;
 
     loop {
@@ -600,7 +600,7 @@ impl RestoreSet {
         let keys = versions.into_keys().collect();
 
         let selection = RestorationScope {
-            way: RestoreMode::Undelete,
+            mode: RestoreMode::Undelete,
             named,
             keys: &keys,
             then: &then,

@@ -222,7 +222,7 @@ impl LiveSettings {
             "tolerate-not-ready" => self.tolerations.not_ready = seconds(value)?,
             "tolerate-unreachable" => self.tolerations.unreachable = seconds(value)?,
             "volume-backup-interval" => {
-                volume_backups::interval(value)?;
+                volume_backups::interval(value).map_err(|why| why.to_string())?;
             }
             _ => return Err(unknown(name)),
         }

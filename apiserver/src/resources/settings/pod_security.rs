@@ -49,7 +49,7 @@ impl PodSecuritySettings {
     }
 
     pub(crate) fn read(tree: &Tree) -> Result<Self, String> {
-        values::keys::check(tree, SHAPE)?;
+        values::keys::check(tree, SHAPE).map_err(|error| error.to_string())?;
         let written = PodSecurityConfiguration::deserialize(tree).map_err(|error| error.to_string())?;
 
         let is_known = |version: &String| {

@@ -64,7 +64,7 @@ pub(super) fn parse(text: &str) -> Result<Vec<QuotaRequirement>, String> {
 }
 
 pub(crate) fn read(tree: &Tree) -> Result<Vec<QuotaRequirement>, String> {
-    values::keys::check(tree, SHAPE)?;
+    values::keys::check(tree, SHAPE).map_err(|error| error.to_string())?;
     let written = ResourceQuotaConfiguration::deserialize(tree).map_err(|error| error.to_string())?;
 
     if written.api_version.is_some_and(|version| version != VERSION)

@@ -37,7 +37,7 @@ pub(crate) async fn run(server: &Arc<ApiServerState>) {
     each(server, first).await;
     let mut objects = access::bootstrap::objects();
 
-    match &server.config.switches.standalone {
+    match &server.config.server_options.standalone {
         Some(given) => standalone::prepare(server, given, &mut objects).await,
         None if server.config.is_front_proxy => front_proxy::prepare(server).await,
         None => {}
@@ -145,7 +145,7 @@ fn authentication_config(server: &ApiServerState) -> Tree {
 
     let mut data = json!({"client-ca-file": rotated.as_ref().unwrap_or(&server.config.authority_pem)});
 
-    if let Some(given) = &server.config.switches.standalone {
+    if let Some(given) = &server.config.server_options.standalone {
         data = json!(given.authentication);
     } else if let Some(front_proxy) = server.front_proxy.load_full() {
         let list = |name: &str| json!([name]).to_string();

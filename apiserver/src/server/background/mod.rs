@@ -29,7 +29,7 @@ pub(crate) fn start(server: &Arc<ApiServerState>) {
     custom::start(server);
 
     // Upstream checks the types of policies in a controller.
-    if !server.config.switches.is_standalone() {
+    if !server.config.server_options.is_standalone() {
         admission::follow_types(server);
     }
 

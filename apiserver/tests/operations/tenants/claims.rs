@@ -31,7 +31,7 @@ impl Shop {
         Self::with_copy(provisioner, policy, None).await
     }
 
-    async fn with_copy(provisioner: &str, policy: &str, copy: Option<&str>) -> Self {
+    async fn with_copy(provisioner: &str, policy: &str, dataset_id: Option<&str>) -> Self {
         let (api, admin) = server().await;
         let tenant = move_in(&api, &admin, "first").await;
         let node = json!({"metadata": {"name": "n", "labels": {directories::HOSTNAME: "n"}}});
@@ -56,7 +56,7 @@ impl Shop {
 
         datasets::Dataset {
             volume: ids::VolumeName::new("pvc-a"),
-            copy: copy.map(ids::DatasetId::new),
+            dataset_id: dataset_id.map(ids::DatasetId::new),
         }
         .assign(&mut volume, "n");
 
@@ -411,7 +411,7 @@ async fn a_copy_comes_back_without_the_lock_of_an_earlier_operation() {
 
     assert_eq!(
         datasets::Dataset::of(&volume)
-            .and_then(|place| place.copy)
+            .and_then(|place| place.dataset_id)
             .as_deref(),
         Some("a1")
     );

@@ -70,14 +70,14 @@ impl Cluster {
 
         until(async || {
             // The setting does not allow so little.
-            self.store.past().retain(HistoryRetention {
+            self.store.history().retain(HistoryRetention {
                 age: Duration::from_secs(3600),
                 bytes: 8 << 20,
             });
 
             must(&self.eve, 201, "POST", crate::MAPS, &map("large", &noise)).await;
             must(&self.eve, 200, "DELETE", &format!("{}/large", crate::MAPS), NONE).await;
-            self.store.past().oldest().revision > present
+            self.store.history().oldest().revision > present
         })
         .await;
     }

@@ -15,6 +15,44 @@ pub const MEDIA_TYPES: [&str; 4] = [
     "application/vnd.docker.distribution.manifest.v2+json",
 ];
 
+/// Why a manifest, an index or a configuration is not valid. The caller names the blob before this text.
+#[derive(Debug, thiserror::Error)]
+pub enum ManifestError {
+    /// The JSON lacks the fields of a manifest and of an index.
+    #[error("it is no manifest or index: {0}")]
+    DecodeManifest(serde_json::Error),
+    /// The JSON lacks the fields of a configuration.
+    #[error("it is no configuration of an image: {0}")]
+    DecodeConfig(serde_json::Error),
+    /// Version 1 is not supported.
+    #[error("its schemaVersion is not 2")]
+    SchemaVersion,
+    /// It has the fields of both a manifest and an index, or of neither.
+    #[error("it needs either a config and layers, or manifests")]
+    Ambiguous,
+    /// The media type contradicts the fields.
+    #[error("its mediaType must be {}", .expected.join(" or "))]
+    MediaType {
+        /// The types that fit the fields.
+        expected: &'static [&'static str],
+    },
+    /// The list of layers or manifests exceeds [`BLOBS_MAX`].
+    #[error("it names more than {} blobs", BLOBS_MAX)]
+    TooManyBlobs,
+    /// Only SHA-256 is supported.
+    #[error("it has a digest that is not sha256: and 64 hexadecimal digits")]
+    Digest,
+    /// The configuration does not fit its manifest.
+    #[error("its diff_ids must have a digest for each of the {layer_count} layers")]
+    DiffIds {
+        /// The number of layers in the manifest.
+        layer_count: usize,
+    },
+    /// The system, the architecture and the variant are too long together.
+    #[error("the name of its platform has more than 64 characters")]
+    PlatformName,
+}
+
 /// A reference to a blob.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -113,35 +151,35 @@ impl ImageManifest {
     /// Reads a manifest or an index.
     ///
     /// # Errors
-    /// The text says what is wrong with it.
-    pub fn parse(bytes: &[u8]) -> Result<Self, String> {
+    /// The content is not valid.
+    pub fn parse(bytes: &[u8]) -> Result<Self, ManifestError> {
         let ManifestFields {
             schema_version,
             media_type,
             config,
             layers,
             manifests,
-        } = serde_json::from_slice(bytes).map_err(|error| format!("it is no manifest or index: {error}"))?;
+        } = serde_json::from_slice(bytes).map_err(ManifestError::DecodeManifest)?;
 
         let (types, parts) = match (&config, layers, manifests) {
-            _ if schema_version != 2 => return Err("its schemaVersion is not 2".to_owned()),
+            _ if schema_version != 2 => return Err(ManifestError::SchemaVersion),
             (None, None, Some(manifests)) => (&MEDIA_TYPES[..2], manifests),
             (Some(_), layers, None) => (&MEDIA_TYPES[2..], layers.unwrap_or_default()),
-            _ => return Err("it needs either a config and layers, or manifests".to_owned()),
+            _ => return Err(ManifestError::Ambiguous),
         };
 
         let media_type = media_type.unwrap_or_else(|| types[0].to_owned());
 
         if !types.contains(&media_type.as_str()) {
-            return Err(format!("its mediaType must be {}", types.join(" or ")));
+            return Err(ManifestError::MediaType { expected: types });
         }
 
         if parts.len() > BLOBS_MAX {
-            return Err(format!("it names more than {BLOBS_MAX} blobs"));
+            return Err(ManifestError::TooManyBlobs);
         }
 
         if !config.iter().chain(&parts).all(|part| is_digest(&part.digest)) {
-            return Err("it has a digest that is not sha256: and 64 hexadecimal digits".to_owned());
+            return Err(ManifestError::Digest);
         }
 
         Ok(Self {
@@ -173,22 +211,19 @@ impl ImageConfig {
     /// Reads the configuration of an image with this number of layers.
     ///
     /// # Errors
-    /// The text says what is wrong with it.
-    pub fn parse(bytes: &[u8], layer_count: usize) -> Result<Self, String> {
+    /// The content is not valid.
+    pub fn parse(bytes: &[u8], layer_count: usize) -> Result<Self, ManifestError> {
         let ConfigFields {
             os,
             architecture,
             variant,
             rootfs,
-        } = serde_json::from_slice(bytes)
-            .map_err(|error| format!("it is no configuration of an image: {error}"))?;
+        } = serde_json::from_slice(bytes).map_err(ManifestError::DecodeConfig)?;
 
         let diff_ids = rootfs.diff_ids.unwrap_or_default();
 
         if diff_ids.len() != layer_count || !diff_ids.iter().all(|id| is_digest(id)) {
-            return Err(format!(
-                "its diff_ids must have a digest for each of the {layer_count} layers"
-            ));
+            return Err(ManifestError::DiffIds { layer_count });
         }
 
         let platform = Platform {
@@ -198,7 +233,7 @@ impl ImageConfig {
         };
 
         if platform.name().len() > 64 {
-            return Err("the name of its platform has more than 64 characters".to_owned());
+            return Err(ManifestError::PlatformName);
         }
 
         Ok(Self { platform, diff_ids })
@@ -251,7 +286,7 @@ mod tests {
                 expected,
             ) {
                 (Ok(manifest), Ok(media_type)) => assert_eq!(manifest.media_type, media_type),
-                (Err(why), Err(word)) => assert!(why.contains(word), "{why}"),
+                (Err(why), Err(word)) => assert!(why.to_string().contains(word), "{why}"),
                 (parsed, _) => panic!("{fields}: {parsed:?}"),
             }
         }

@@ -615,7 +615,7 @@ impl Operator {
             } else {
                 BackupKind::Scheduled
             },
-            copy: self.at(saved.files).copy,
+            dataset_id: self.at(saved.files).dataset_id,
             partners: Vec::new(),
         };
 
@@ -674,12 +674,12 @@ impl Operator {
     fn at(&self, files: usize) -> HostDataset {
         HostDataset {
             host: self.world.files[files].host.to_string(),
-            copy: Some(DatasetId::new(files.to_string())),
+            dataset_id: Some(DatasetId::new(files.to_string())),
         }
     }
 
     fn files_of(&self, at: &HostDataset) -> usize {
-        at.copy
+        at.dataset_id
             .as_deref()
             .and_then(|id| id.parse().ok())
             .expect("a number")

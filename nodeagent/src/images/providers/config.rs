@@ -130,7 +130,7 @@ fn parse(text: &[u8], programs: &Path) -> Result<Vec<CredentialProvider>, String
         );
     }
 
-    values::keys::check(&tree, KEYS)?;
+    values::keys::check(&tree, KEYS).map_err(|error| error.to_string())?;
 
     let read = |(index, entry): (usize, &json_tree::Value)| {
         let provider = CredentialProvider::deserialize(entry).map_err(|error| error.to_string());

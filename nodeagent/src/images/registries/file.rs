@@ -27,7 +27,7 @@ impl RegistriesConfig {
         }
 
         entries(&tree).map_err(|why| format!("the file {why}"))?;
-        values::keys::check(&tree, KEYS)?;
+        values::keys::check(&tree, KEYS).map_err(|error| error.to_string())?;
         let mut problems = Vec::new();
         let mut of_registry = BTreeMap::new();
 

@@ -71,7 +71,7 @@ pub(super) fn record(directory: &Path, changed: Timestamp, since: i64) {
 pub(super) fn read(directory: &Path, kept: &DeletedVolume) -> Timestamp {
     let recorded = || {
         // In the directory of a volume of the type hostPath, a pod could have written the file.
-        kept.place.copy.as_ref()?;
+        kept.place.dataset_id.as_ref()?;
         let text = fs::read_to_string(directory.join(FILE)).ok()?;
         text.strip_prefix(&format!("{} ", kept.since))?.parse().ok()
     };

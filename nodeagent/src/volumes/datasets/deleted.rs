@@ -44,7 +44,7 @@ pub fn bytes(deleted: &DeletedVolume) -> u64 {
 
     match deleted
         .place
-        .copy
+        .dataset_id
         .as_ref()
         .and_then(|_| volume_file::extent(&path))
     {
@@ -117,7 +117,12 @@ pub(super) fn note_namespace(directory: &Path, namespace: &str) {
 /// Empty if it is unknown. The directory of a volume of the type hostPath has only the files of its pods.
 fn namespace(root: VolumeRoot<'_>, deleted: &DeletedVolume) -> String {
     let read = |_| fs::read_to_string(root.0.join(deleted.file()).join(NAMESPACE)).ok();
-    deleted.place.copy.as_ref().and_then(read).unwrap_or_default()
+    deleted
+        .place
+        .dataset_id
+        .as_ref()
+        .and_then(read)
+        .unwrap_or_default()
 }
 
 /// Reads the volume of deleted data, and gives it the data back if it has been spared, undeleted or restored.
@@ -159,7 +164,7 @@ pub async fn remove(shared: &AgentContext, deleted: DeletedVolume, reason: &str)
 pub async fn report(shared: &AgentContext) -> io::Result<()> {
     patch_node(
         shared,
-        json!({ "annotations": { KEPT: listing().await?, kept::COPIES: kept_datasets().await? } }),
+        json!({ "annotations": { KEPT: listing().await?, kept::DATASETS: kept_datasets().await? } }),
     )
     .await
 }
@@ -192,7 +197,7 @@ pub async fn listing() -> io::Result<Option<String>> {
     Ok(rules::listing(pairs))
 }
 
-/// The value of [`kept::COPIES`].
+/// The value of [`kept::DATASETS`].
 pub async fn kept_datasets() -> io::Result<Option<String>> {
     on_disk(|root| {
         Ok(kept::listing(root.kept()?.iter().rev().map(|(one, file)| {

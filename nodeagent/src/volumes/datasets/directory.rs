@@ -125,7 +125,7 @@ impl DatasetDirectory {
     pub(super) fn stage(&self) -> Result<DatasetStage, VolumeError> {
         let has = |path: PathBuf| path.try_exists().map_err(VolumeError::io("read", &path));
 
-        Ok(match self.place.copy {
+        Ok(match self.place.dataset_id {
             _ if !has(self.path())? => DatasetStage::Absent,
             Some(_) if has(self.path().join(INCOMPLETE))? => DatasetStage::Incomplete,
             Some(_) if has(self.path().join(UNSERVED))? => DatasetStage::Unserved,
@@ -135,7 +135,7 @@ impl DatasetDirectory {
 
     fn volume_file(&self) -> Result<Option<DatasetVolumeFile>, VolumeError> {
         self.place
-            .copy
+            .dataset_id
             .as_ref()
             .map_or(Ok(None), |_| DatasetVolumeFile::of(&self.path()))
     }
@@ -143,7 +143,7 @@ impl DatasetDirectory {
     /// The length of the volume file, and how much of it is allocated.
     pub(super) fn extent(&self) -> Option<(u64, u64)> {
         self.place
-            .copy
+            .dataset_id
             .as_ref()
             .and_then(|_| volume_file::extent(&self.path()))
     }
@@ -427,7 +427,7 @@ impl DatasetDirectory {
         self.put_away(now)?;
 
         // The call is repeated if the Node object could not be written, and gives the directory a new time.
-        if self.place.copy.is_some()
+        if self.place.dataset_id.is_some()
             && self.stage()? == DatasetStage::Absent
             && let Ok(Some(kept)) = self.root().deleted_of(&self.place.directory(), volume)
         {
@@ -448,7 +448,11 @@ impl DatasetDirectory {
                 && changed::read(&self.root.join(file), kept).as_millisecond() == last_change.as_millisecond()
         };
 
-        match all.into_iter().rfind(is_it).filter(|_| self.place.copy.is_some()) {
+        match all
+            .into_iter()
+            .rfind(is_it)
+            .filter(|_| self.place.dataset_id.is_some())
+        {
             Some((kept, file)) if file == kept.file() => self
                 .root()
                 .borrow(&kept)
@@ -478,7 +482,7 @@ impl DatasetDirectory {
     /// Unmounts the volume file for good. It keeps only the space of its files, if possible.
     fn put_away(&self, now: i64) -> Result<(), VolumeError> {
         let volume_file = self.volume_file()?;
-        let is_idle = self.place.copy.is_some() && !self.is_used_by_pods()?;
+        let is_idle = self.place.dataset_id.is_some() && !self.is_used_by_pods()?;
 
         // Mounting a volume file with holes could need space that the disk does not have.
         let is_safe = self.is_mounted()

@@ -190,7 +190,7 @@ impl VolumeRoot<'_> {
     /// Gives a deleted or retired dataset its plain name, under which it can be mounted and is never removed.
     pub(super) fn borrow(self, kept: &DeletedVolume) -> io::Result<()> {
         assert!(
-            kept.place.copy.is_some(),
+            kept.place.dataset_id.is_some(),
             "the directory of a volume of the type hostPath belongs to its pods"
         );
 
@@ -206,7 +206,7 @@ impl VolumeRoot<'_> {
 
     /// What a dataset was before [`Self::borrow`], if it is borrowed.
     pub(super) fn borrowed(self, place: &Dataset) -> Option<DeletedVolume> {
-        place.copy.as_ref()?;
+        place.dataset_id.as_ref()?;
         let file = fs::read_to_string(self.0.join(place.directory()).join(BORROWED)).ok()?;
         DeletedVolume::parse(&file).filter(|kept| kept.place == *place)
     }

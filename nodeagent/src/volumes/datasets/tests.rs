@@ -510,7 +510,7 @@ fn only_a_copy_that_no_pod_has_had_is_removed() {
 #[test]
 fn the_files_of_a_pod_in_an_old_directory_are_never_taken_for_markers() {
     let mut one = Fixture::new(None, 1, DatasetStage::Served).unwrap();
-    one.dataset.place.copy = None;
+    one.dataset.place.dataset_id = None;
     fs::create_dir(one.dataset.path()).unwrap();
 
     ["incomplete", "unserved", "image"]

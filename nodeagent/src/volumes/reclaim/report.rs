@@ -79,7 +79,7 @@ pub(super) async fn has_disk(shared: &AgentContext, node: &Node) -> io::Result<b
 
             annotations[SPACE] = json!(VolumeSpace {
                 bytes: 0,
-                has_images: true,
+                has_volume_files: true,
                 is_advisory: false
             })
             .to_string()
@@ -360,7 +360,7 @@ mod tests {
     fn small_changes_of_the_room_are_not_reported() {
         let space = |gib: u64| VolumeSpace {
             bytes: gib << 30,
-            has_images: true,
+            has_volume_files: true,
             is_advisory: false,
         };
 
@@ -371,7 +371,7 @@ mod tests {
         assert!(differs(
             space(100),
             VolumeSpace {
-                has_images: false,
+                has_volume_files: false,
                 ..space(100)
             },
             0

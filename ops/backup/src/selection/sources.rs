@@ -168,7 +168,7 @@ impl SelectionPlan {
             backups: None,
         };
 
-        Some(own.with_kept_copies(&|host| node_of(host, states)))
+        Some(own.with_kept_datasets(&|host| node_of(host, states)))
     }
 
     fn report_volumes(&mut self, namespace: &str, moment: RestorePoint, states: RestoreStates<'_>) {

@@ -416,7 +416,7 @@ fn of_deleted(
     let name = &place.volume;
 
     let step = match directories::annotation(was, USED) {
-        Some(_) if place.copy.is_some() => format!("To continue with an empty volume, {ANEW}"),
+        Some(_) if place.dataset_id.is_some() => format!("To continue with an empty volume, {ANEW}"),
         Some(_) => format!(
             "Copy the files to {ROOT}/{name} on that node, or continue with an empty directory: kubectl annotate pv {name} {USED}-"
         ),

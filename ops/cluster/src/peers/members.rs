@@ -14,7 +14,7 @@ use apiserver::signing::SERVERS;
 use command::failure::{Failure, FailureCode, FailureContext, with_causes};
 use http::Method;
 use json_tree::Value;
-use raft_store::{MemberLevel, Store};
+use raft_store::{MemberLevel, NoAnswerError, Store};
 use serde::{Deserialize, Serialize};
 
 use super::contacts::{LastContact, PeerContacts};
@@ -245,7 +245,7 @@ pub fn own_handle(store: &Store) -> Option<String> {
         (
             MemberLevel {
                 member,
-                supported: Err(String::new()),
+                supported: Err(NoAnswerError::NotAsked),
                 last_index: None,
                 version: None,
                 skew_ms: None,

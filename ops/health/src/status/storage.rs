@@ -74,7 +74,7 @@ impl DataDirChecks {
         // A server that is led by another one passes the writes on.
         let decides = store.term().is_some() || store.members().len() <= 1;
 
-        let refusal = match (store.refuses_growth(), store.vitals().recent_disk().failure) {
+        let refusal = match (store.refuses_growth(), store.raft_metrics().recent_disk().failure) {
             (Some(shortage), _) => Some((shortage.to_string(), advice.clone())),
             (None, Some(_)) => Some(("its disk has failed".to_owned(), failed_disk_advice(server))),
             (None, None) => None,
@@ -89,7 +89,7 @@ impl DataDirChecks {
             )
         }));
 
-        if store.past().is_failing() {
+        if store.history().is_failing() {
             let what = format!("{server} cannot write the history, and keeps only the last minutes");
 
             found.push(
@@ -145,7 +145,7 @@ impl DataDirChecks {
             )
         };
 
-        let mut recent_disk = store.vitals().recent_disk();
+        let mut recent_disk = store.raft_metrics().recent_disk();
 
         // The finding about the full disk names this, and has the right advice.
         let no_space = io::Error::from(nix::errno::Errno::ENOSPC).to_string();

@@ -16,7 +16,7 @@ pub(super) fn warnings(volumes: impl Iterator<Item = Value>) -> Vec<String> {
         };
 
         all += 1;
-        copies += usize::from(place.copy.is_some());
+        copies += usize::from(place.dataset_id.is_some());
         locked += usize::from(annotation(&volume, LOCK).is_some());
     }
 

@@ -31,18 +31,18 @@ pub fn described(snapshot: &ResticSnapshot) -> BackupCandidate {
         .filter_map(|tag| tag.strip_prefix("with="))
         .map(VolumeName::new);
 
-    let copy = tag(snapshot, "copy").map(DatasetId::new);
+    let dataset_id = tag(snapshot, "copy").map(DatasetId::new);
 
     BackupCandidate {
         id: snapshot.id.clone(),
         time: snapshot.time,
         kind,
-        copy,
+        dataset_id,
         partners: partners.collect(),
     }
 }
 
-/// The value of the tag `namespace`, `claim`, `node` or `copy`.
+/// The value of the tag `namespace`, `claim`, `node` or `dataset_id`.
 pub fn tag<'a>(snapshot: &'a ResticSnapshot, name: &str) -> Option<&'a str> {
     snapshot
         .tags
@@ -58,9 +58,13 @@ pub(super) fn tags(volume: &BuiltInVolume, node: &str, kind: BackupKind) -> Vec<
         ("node", node),
     ];
 
-    let named = named
-        .into_iter()
-        .chain(volume.place.copy.as_deref().map(|copy| ("copy", copy)));
+    let named = named.into_iter().chain(
+        volume
+            .place
+            .dataset_id
+            .as_deref()
+            .map(|dataset_id| ("copy", dataset_id)),
+    );
 
     let of_objects = if let BackupKind::Manual(Some(time)) = kind {
         Some(format!("objects={time}"))

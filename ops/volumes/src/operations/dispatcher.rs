@@ -279,11 +279,11 @@ impl Dispatcher {
         due.into_iter().find_map(|operation| {
             let known = self.known.get_mut(&operation.id)?;
             known.decided = Some(Instant::now());
-            let copy = &format!("{:016x}", environment.random());
+            let dataset_id = &format!("{:016x}", environment.random());
             let unchanged = known.since.elapsed();
             let is_enabled = environment.is_enabled();
             let filters = environment.filters();
-            let inputs = admission::AdmissionInputs { now, own, servers: &servers, is_enabled, operations: all, copy, unchanged, filters };
+            let inputs = admission::AdmissionInputs { now, own, servers: &servers, is_enabled, operations: all, dataset_id, unchanged, filters };
             let record = admission::next(objects, operation, &inputs)?;
             tracing::info!(id = operation.id, kind = ?record.kind(), phase = ?record.phase, note = record.message, "operation on volumes");
             Some(operation.write(record, now))
@@ -370,12 +370,12 @@ async fn offer(environment: Arc<dyn OperationEnv>, operation: StoredOperation) -
 
     let mut best = all.into_iter().max_by_key(offers::rank).unwrap_or_default();
 
-    for (claim, volume, DatasetPlacement { node, copy, .. }) in in_use {
+    for (claim, volume, DatasetPlacement { node, dataset_id, .. }) in in_use {
         // Without an answer, as from an agent of an earlier version, the data counts as changed. The restore then keeps it.
         let asking = transfer::execute(
             &*environment,
             &node,
-            VolumeCommand::LastChange(Dataset { volume, copy }),
+            VolumeCommand::LastChange(Dataset { volume, dataset_id }),
         );
 
         let Ok(Ok(VolumeCommandOutcome {

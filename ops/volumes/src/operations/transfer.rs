@@ -210,9 +210,9 @@ impl<'a> VolumeTransfer<'a> {
         claim: &ClaimEntry,
         stillness: QuiesceMode,
     ) -> Result<VolumeCommandOutcome, Failure> {
-        let of_source = |copy: &DatasetPlacement| Dataset {
+        let of_source = |placement: &DatasetPlacement| Dataset {
             volume: claim.source.clone(),
-            copy: copy.copy.clone(),
+            dataset_id: placement.dataset_id.clone(),
         };
 
         let (from, command) = match &claim.origin {
@@ -254,7 +254,7 @@ impl<'a> VolumeTransfer<'a> {
 
         let ends = TransferStreams {
             index,
-            is_old: from.copy.is_none(),
+            is_old: from.dataset_id.is_none(),
             to_source,
             to_target,
         };

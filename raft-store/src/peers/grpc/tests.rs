@@ -417,7 +417,7 @@ async fn a_member_that_joins_gets_the_history_that_its_snapshot_lacks() {
     };
 
     let first = start_with(&authority, 1, BootstrapMode::NewCluster, limits).await;
-    first.store.past().retain(retention);
+    first.store.history().retain(retention);
     let oldest = applied(&first.store, put("a", "oldest")).await;
 
     while first.store.oldest() <= oldest {
@@ -426,7 +426,7 @@ async fn a_member_that_joins_gets_the_history_that_its_snapshot_lacks() {
 
     first.store.snapshot().await.expect("it runs");
     let late = start(&authority, 2, BootstrapMode::Join).await;
-    late.store.past().retain(retention);
+    late.store.history().retain(retention);
 
     first
         .store
@@ -438,7 +438,7 @@ async fn a_member_that_joins_gets_the_history_that_its_snapshot_lacks() {
     assert!(late.store.oldest() > oldest);
 
     let copied = async {
-        while late.store.past().oldest().revision >= oldest {
+        while late.store.history().oldest().revision >= oldest {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
@@ -451,7 +451,7 @@ async fn a_member_that_joins_gets_the_history_that_its_snapshot_lacks() {
 
     let view = late
         .store
-        .past()
+        .history()
         .reader()
         .view_at(&[HistoryScope::of(&key)], oldest)
         .expect("readable");

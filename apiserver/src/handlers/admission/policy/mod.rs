@@ -138,7 +138,7 @@ impl AdmissionReviewer for AdmissionPolicies {
         target.operation != AdmissionOperation::Delete
             && target
                 .cluster
-                .switches
+                .server_options
                 .has(AdmissionPlugin::MutatingAdmissionPolicy)
             && concern(&self.mutating, target)
     }
@@ -146,7 +146,7 @@ impl AdmissionReviewer for AdmissionPolicies {
     fn validates(&self, target: &WriteTarget<'_>) -> bool {
         target
             .cluster
-            .switches
+            .server_options
             .has(AdmissionPlugin::ValidatingAdmissionPolicy)
             && concern(&self.validating, target)
     }

@@ -220,7 +220,7 @@ fn cluster<'a>(state: &'a ApiServerState, catalog: &'a Catalog) -> AdmissionCont
         reach: state.reach(),
         permissions: &state.permissions,
         metrics: &state.metrics.admission,
-        switches: &state.config.switches,
+        server_options: &state.config.server_options,
         processors: &state.bodies.processors,
     }
 }

@@ -23,7 +23,7 @@ pub(super) fn is_accepted_without(
 ) -> bool {
     let target = &write.target;
 
-    if target.cluster.switches.is_standalone() {
+    if target.cluster.server_options.is_standalone() {
         return false;
     }
 

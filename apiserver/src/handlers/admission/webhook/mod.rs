@@ -102,7 +102,7 @@ impl AdmissionReviewer for AdmissionWebhooks {
     fn mutates(&self, target: &WriteTarget<'_>) -> bool {
         target
             .cluster
-            .switches
+            .server_options
             .has(AdmissionPlugin::MutatingAdmissionWebhook)
             && concern(&self.mutating, target)
     }
@@ -110,7 +110,7 @@ impl AdmissionReviewer for AdmissionWebhooks {
     fn validates(&self, target: &WriteTarget<'_>) -> bool {
         target
             .cluster
-            .switches
+            .server_options
             .has(AdmissionPlugin::ValidatingAdmissionWebhook)
             && concern(&self.validating, target)
     }

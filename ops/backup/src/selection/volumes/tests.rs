@@ -543,7 +543,7 @@ fn sources(volumes: [VolumeNow; 2], changes: [Option<i64>; 2]) -> (Vec<String>, 
         if matches!(state, VolumeNow::Restored | VolumeNow::Undone) {
             let at = HostDataset {
                 host: "n".to_owned(),
-                copy: place("first").copy,
+                dataset_id: place("first").dataset_id,
             };
 
             kept::record_former(
@@ -568,7 +568,7 @@ fn sources(volumes: [VolumeNow; 2], changes: [Option<i64>; 2]) -> (Vec<String>, 
 
     let mut node = node("pvc-a,pvc-b");
 
-    node.1["metadata"]["annotations"][kept::COPIES] =
+    node.1["metadata"]["annotations"][kept::DATASETS] =
         json!(kept::listing(listed.iter().map(|(place, time)| (place, *time))));
 
     now.push(node);

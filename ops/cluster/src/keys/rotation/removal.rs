@@ -321,7 +321,7 @@ fn in_history(store: &Store, server: &str) -> io::Result<KeyUses> {
     let mut replaced = BTreeMap::new();
 
     store
-        .past()
+        .history()
         .reader()
         .include_deletions()?
         .changes(store.revision(), &mut |record| {

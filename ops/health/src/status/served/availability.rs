@@ -126,7 +126,7 @@ async fn outages(
     let candidates = in_turns(candidates, |candidate| &candidate.subject);
 
     let reading = tokio::task::spawn_blocking(move || {
-        let mut history = store.past().reader();
+        let mut history = store.history().reader();
 
         let dated = |candidate: UnreadyWorkload| {
             Ok(candidate

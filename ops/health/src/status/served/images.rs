@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use api_objects::images::{COPIES, LABEL, PushedImage, PushedImageRecord};
+use api_objects::images::{LABEL, PushedImage, PushedImageRecord, REPLICAS};
 use json_tree::Value;
 
 use super::outcome::{CheckOutput, GRACE, named, word};
@@ -98,7 +98,7 @@ pub(super) async fn check(sources: &CheckSources) -> Result<CheckOutput, CheckEr
 
                 Some(HealthFinding::new(FindingName::ImageLost, subject, what, fix))
             }
-            [only] if nodes.len() >= COPIES && has_lasted(Some(*pushed), GRACE, sources.now()) => {
+            [only] if nodes.len() >= REPLICAS && has_lasted(Some(*pushed), GRACE, sources.now()) => {
                 let what = format!("only the node {only} has the pushed image {name} {place}");
 
                 let fix =

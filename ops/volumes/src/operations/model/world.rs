@@ -388,14 +388,14 @@ impl OperationModel {
         }
 
         self.violations
-            .extend((named[0].1.copy != named[1].1.copy).then_some(OperationViolation::Mixed));
+            .extend((named[0].1.dataset_id != named[1].1.dataset_id).then_some(OperationViolation::Mixed));
     }
 
     /// What must hold in the end, and does not yet.
     pub(super) fn unfinished(&self) -> Vec<OperationViolation> {
         let record = self.record();
         let volumes = NAMES.map(|name| self.volume(name));
-        let is_new = volumes[0].0.1.copy.as_deref() != Some("first");
+        let is_new = volumes[0].0.1.dataset_id.as_deref() != Some("first");
         let is_lost = self.kind == OperationKind::Recover;
 
         let is_back = |(name, _)| {
@@ -411,7 +411,7 @@ impl OperationModel {
         let old = self
             .datasets
             .keys()
-            .filter(|(_, place)| place.copy.as_deref() == Some("first"))
+            .filter(|(_, place)| place.dataset_id.as_deref() == Some("first"))
             .count();
 
         let is_clean = record.leftovers.is_empty()

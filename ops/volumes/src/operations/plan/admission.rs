@@ -44,7 +44,7 @@ pub(crate) struct AdmissionInputs<'a> {
     pub(crate) is_enabled: bool,
     pub(crate) operations: &'a [StoredOperation],
     /// The id for each new dataset.
-    pub(crate) copy: &'a str,
+    pub(crate) dataset_id: &'a str,
     /// For how long the record has not changed.
     pub(crate) unchanged: Duration,
     pub(crate) filters: &'a SchedulerFilters<'a>,
@@ -338,10 +338,10 @@ impl OperationAdmission<'_> {
                 .is_some_and(|from| [&from.node, &from.host].contains(&node))
         };
 
-        let is_copy = claim.from.as_ref().is_some_and(|from| from.copy.is_some());
+        let is_dataset = claim.from.as_ref().is_some_and(|from| from.dataset_id.is_some());
 
         let is_done = match request {
-            OperationRequest::Move(MoveParams { to }) => is_copy && to.as_ref().is_some_and(is_on),
+            OperationRequest::Move(MoveParams { to }) => is_dataset && to.as_ref().is_some_and(is_on),
             OperationRequest::Recover(RecoverParams { lost, .. }) => !is_on(lost),
             OperationRequest::Restore(_) | OperationRequest::Clone | OperationRequest::Backup(_) => false,
         };

@@ -226,7 +226,7 @@ fn check_transfer(operation: &StoredOperation, inputs: &AttemptInputs<'_>) -> Re
         };
 
         let is_converted =
-            *kind == OperationKind::Move && claim.from.as_ref().is_some_and(|from| from.copy.is_none());
+            *kind == OperationKind::Move && claim.from.as_ref().is_some_and(|from| from.dataset_id.is_none());
 
         if is_converted && *total > claim.bytes && claim.file_system.as_deref() != Some("directory") {
             let files = volumes::size(*total);
@@ -519,7 +519,10 @@ fn name_new_dataset(
     );
 
     if let Some(from) = &claim.from {
-        assert_ne!(from.copy, to.copy, "the old copy is retired after the switch");
+        assert_ne!(
+            from.dataset_id, to.dataset_id,
+            "the old copy is retired after the switch"
+        );
 
         assert!(
             volumes::names(volume, from),

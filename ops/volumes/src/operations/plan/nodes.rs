@@ -108,7 +108,7 @@ impl<'a> NodeLookup<'a> {
 
     /// The dataset that a built-in volume names.
     pub(super) fn location(self, volume: &Value) -> Option<DatasetPlacement> {
-        let copy = Dataset::of(volume)?.copy;
+        let dataset_id = Dataset::of(volume)?.dataset_id;
         let host = directories::hostname(volume);
 
         let node = self
@@ -118,7 +118,7 @@ impl<'a> NodeLookup<'a> {
         Some(DatasetPlacement {
             node,
             host: host.to_owned(),
-            copy,
+            dataset_id,
         })
     }
 
@@ -232,11 +232,11 @@ impl CandidateNode {
         VolumeSpace::of(&self.object).is_some()
     }
 
-    pub(super) fn location(&self, copy: &str) -> DatasetPlacement {
+    pub(super) fn location(&self, dataset_id: &str) -> DatasetPlacement {
         DatasetPlacement {
             node: self.name().to_owned(),
             host: self.host().to_owned(),
-            copy: Some(DatasetId::new(copy)),
+            dataset_id: Some(DatasetId::new(dataset_id)),
         }
     }
 

@@ -63,11 +63,11 @@ pub(crate) fn states(objects: &dyn ObjectLookup, record: &OperationRecord) -> Ve
             backups: None,
         };
 
-        let mut states = states.with_kept_copies(&node_of);
+        let mut states = states.with_kept_datasets(&node_of);
 
         // The directory of a volume of the type hostPath cannot be copied after its retirement.
         let is_own = has_source(objects, record, claim);
-        states.held.retain(|held| is_own || held.at.copy.is_some());
+        states.held.retain(|held| is_own || held.at.dataset_id.is_some());
         states
     };
 
@@ -188,7 +188,7 @@ pub(crate) fn choose(
             id,
             time,
             kind,
-            copy: None,
+            dataset_id: None,
             partners: Vec::new(),
         };
 

@@ -118,7 +118,7 @@ fn admit(
         servers,
         is_enabled: true,
         operations,
-        copy: "c",
+        dataset_id: "c",
         unchanged,
         filters,
     };
@@ -510,7 +510,7 @@ fn restore_of_old(host: &str) -> Value {
 }
 
 fn keeping(text: &str) -> Value {
-    json!({"metadata": {"annotations": {api_objects::kept::COPIES: text}}})
+    json!({"metadata": {"annotations": {api_objects::kept::DATASETS: text}}})
 }
 
 #[test]
@@ -575,7 +575,10 @@ fn a_kept_copy_needs_no_backup_and_is_never_discarded() {
     }
 
     let record = admit(&cluster(&listed("pvc-a_old=100000")), &request, &[]).unwrap();
-    assert_eq!(record.claims[0].to.as_ref().unwrap().copy.as_deref(), Some("old"));
+    assert_eq!(
+        record.claims[0].to.as_ref().unwrap().dataset_id.as_deref(),
+        Some("old")
+    );
     assert!(record.claims[0].target().is_none());
 
     // The dataset expires during the attempt.
@@ -835,7 +838,7 @@ fn a_record_expires_after_its_cleanup_and_a_named_copy_gets_no_order() {
     let mut objects = cluster(&json!({}));
 
     let ended = |copies: &[&str]| {
-        let leftover = |copy: &&str| json!({"node": "m", "place": {"volume": "pvc-a", "copy": copy}, "order": "discard"});
+        let leftover = |dataset_id: &&str| json!({"node": "m", "place": {"volume": "pvc-a", "copy": dataset_id}, "order": "discard"});
         let leftovers: Vec<_> = copies.iter().map(leftover).collect();
 
         operation(

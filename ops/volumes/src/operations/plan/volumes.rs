@@ -142,7 +142,7 @@ fn is_bound(claim: &Value, volume: &Value) -> bool {
 /// Whether a volume names this dataset.
 pub(super) fn names(volume: &Value, location: &DatasetPlacement) -> bool {
     directories::hostname(volume) == location.host
-        && Dataset::of(volume).is_some_and(|place| place.copy == location.copy)
+        && Dataset::of(volume).is_some_and(|place| place.dataset_id == location.dataset_id)
 }
 
 /// The class of a claim or of a volume.

@@ -90,8 +90,8 @@ pub struct DatasetPlacement {
     /// The host name label of the node, by which a PersistentVolume refers to it.
     pub host: String,
     /// The id of the [`Dataset`]; `None` for the directory of a volume of the type hostPath.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub copy: Option<DatasetId>,
+    #[serde(rename = "copy", skip_serializing_if = "Option::is_none")]
+    pub dataset_id: Option<DatasetId>,
 }
 
 impl ClaimEntry {
@@ -121,7 +121,7 @@ impl ClaimEntry {
     pub(in crate::operations) fn place(&self, location: &DatasetPlacement) -> Dataset {
         Dataset {
             volume: self.volume.clone(),
-            copy: location.copy.clone(),
+            dataset_id: location.dataset_id.clone(),
         }
     }
 
@@ -170,7 +170,7 @@ impl DatasetPlacement {
     pub(in crate::operations) fn at(&self) -> HostDataset {
         HostDataset {
             host: self.host.clone(),
-            copy: self.copy.clone(),
+            dataset_id: self.dataset_id.clone(),
         }
     }
 }

@@ -72,7 +72,7 @@ impl OperationAdmission<'_> {
             }
 
             taken.add(node.host(), claim.bytes);
-            claim.to = Some(node.location(self.inputs.copy));
+            claim.to = Some(node.location(self.inputs.dataset_id));
         }
 
         let (staying, mut leaving): (Vec<_>, Vec<_>) =
@@ -235,7 +235,7 @@ impl OperationAdmission<'_> {
                     .fix("add a node, remove one of these obstacles, or overrule the scheduler with --to")
             });
 
-            return node.map(|node| node.location(self.inputs.copy));
+            return node.map(|node| node.location(self.inputs.dataset_id));
         };
 
         let node = self.nodes.named(&name).ok_or_else(|| {
@@ -247,7 +247,7 @@ impl OperationAdmission<'_> {
             Some(why) => Err(conflict(format!("the node {name} cannot take {names}"))
                 .why(why)
                 .fix("remove this obstacle, or choose another node")),
-            None => Ok(node.location(self.inputs.copy)),
+            None => Ok(node.location(self.inputs.dataset_id)),
         }
     }
 

@@ -48,7 +48,7 @@ impl OperationAdmission<'_> {
                     let kept = DatasetPlacement {
                         node: node.name().to_owned(),
                         host: at.host,
-                        copy: at.copy,
+                        dataset_id: at.dataset_id,
                     };
 
                     DataOrigin::Kept { kept, changed, time }
@@ -150,7 +150,7 @@ impl OperationAdmission<'_> {
         };
 
         // An old directory may hold more than its size. Only a move, which can refuse, gives it a limit.
-        if Dataset::of(&source).is_some_and(|place| place.copy.is_none()) {
+        if Dataset::of(&source).is_some_and(|place| place.dataset_id.is_none()) {
             claim.file_system = Some("directory".to_owned());
         }
 
