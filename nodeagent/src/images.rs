@@ -2,7 +2,7 @@
 //!
 //! [`keyring`] and [`providers`] supply credentials, [`registries`] selects mirrors, [`access`] decides which pods may use an
 //! image that is already on the node, and [`archives`] imports images from files. [`cluster`] gets pushed and shared images
-//! from [`peers`], and [`keeping`] keeps the pushed ones for them.
+//! from [`peers`], and [`replicas`] keeps the pushed ones for them.
 //!
 //! Upstream: `pkg/kubelet/images`.
 

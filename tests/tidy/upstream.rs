@@ -19,6 +19,7 @@ const MIRRORS: [(&str, &[&str]); 6] = [
         "controllers/src",
         &[
             "decoded_pods",
+            "described",
             "gated",
             "lease",
             "resources",
@@ -56,18 +57,18 @@ const MIRRORS: [(&str, &[&str]); 6] = [
         "nodeagent/src",
         &[
             "check",
+            "context",
             "grpc",
             "leftovers",
             "locks",
             "options",
-            "orders",
             "pause",
             "pod_table",
             "selinux",
-            "shared",
             "state",
             "tree",
             "uninstall",
+            "volume_commands",
         ],
     ),
 ];

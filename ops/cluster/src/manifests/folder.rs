@@ -8,7 +8,7 @@ use std::io::{self, ErrorKind, Read as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use super::plan::{ManifestError, ParsedManifest, checksum};
+use super::plan::{ManifestFileError, ParsedManifest, checksum};
 
 /// The entry that stands for the folder itself if it cannot be listed.
 const WHOLE: &str = ".";
@@ -96,19 +96,19 @@ impl ManifestDirectory {
         &self,
         file: &str,
         expected: &str,
-    ) -> Option<Result<ParsedManifest, ManifestError>> {
+    ) -> Option<Result<ParsedManifest, ManifestFileError>> {
         let path = self.path.join(file);
         let expected = expected.to_owned();
 
         let parse = move || {
             let bytes = read(&path).ok().filter(|bytes| checksum(bytes) == expected)?;
-            let text = access::text_file::decode(&bytes).map_err(ManifestError::NotText);
+            let text = access::text_file::decode(&bytes).map_err(ManifestFileError::NotText);
             Some(text.and_then(|text| ParsedManifest::parse(&text)))
         };
 
         tokio::task::spawn_blocking(parse)
             .await
-            .unwrap_or_else(|error| Some(Err(ManifestError::Interrupted(error.into()))))
+            .unwrap_or_else(|error| Some(Err(ManifestFileError::Interrupted(error.into()))))
     }
 }
 

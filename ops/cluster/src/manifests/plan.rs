@@ -117,7 +117,7 @@ pub struct ManifestStatus {
 
 /// The reason why no object of a file is applied.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum ManifestError {
+pub(super) enum ManifestFileError {
     #[error(transparent)]
     NotText(access::text_file::NotText),
     /// The message of the YAML parser.
@@ -140,11 +140,11 @@ pub(super) enum ManifestError {
 }
 
 impl ParsedManifest {
-    pub(super) fn parse(file: &str) -> Result<Self, ManifestError> {
-        let mut objects = apiserver::documents(file).map_err(ManifestError::Syntax)?;
+    pub(super) fn parse(file: &str) -> Result<Self, ManifestFileError> {
+        let mut objects = apiserver::documents(file).map_err(ManifestFileError::Syntax)?;
 
         if objects.is_empty() {
-            return Err(ManifestError::Empty);
+            return Err(ManifestFileError::Empty);
         }
 
         let mut ids = BTreeSet::new();
@@ -156,17 +156,17 @@ impl ParsedManifest {
                 .iter()
                 .any(|field| text(field).is_empty())
             {
-                return Err(ManifestError::Unidentified);
+                return Err(ManifestFileError::Unidentified);
             }
 
             let id = ObjectId::of(object);
 
             if !matches!(metadata["annotations"], Value::Null | Value::Object(_)) {
-                return Err(ManifestError::Annotations(id));
+                return Err(ManifestFileError::Annotations(id));
             }
 
             if let Some(twice) = ids.replace(id) {
-                return Err(ManifestError::Duplicate(twice));
+                return Err(ManifestFileError::Duplicate(twice));
             }
         }
 
@@ -273,17 +273,21 @@ impl ManifestRecord {
     }
 
     /// Takes the objects of a version, and notes those that it no longer has.
-    pub(super) fn list(&mut self, checksum: &str, manifest: &ParsedManifest) -> Result<(), ManifestError> {
+    pub(super) fn list(
+        &mut self,
+        checksum: &str,
+        manifest: &ParsedManifest,
+    ) -> Result<(), ManifestFileError> {
         // An object that is cut off would lose the fields after the cut.
         if self.is_terminated && !manifest.is_terminated {
-            return Err(ManifestError::Unterminated);
+            return Err(ManifestFileError::Unterminated);
         }
 
         let objects: BTreeSet<ObjectId> = manifest.objects.iter().map(ObjectId::of).collect();
         let dropped: BTreeSet<ObjectId> = &(&self.objects | &self.dropped) - &objects;
 
         if objects.len() > OBJECTS_MAX || dropped.len() > OBJECTS_MAX {
-            return Err(ManifestError::TooManyObjects);
+            return Err(ManifestFileError::TooManyObjects);
         }
 
         if self.listed != checksum {
@@ -496,7 +500,7 @@ mod tests {
     use OnServer::{Latest, Other, Unreadable};
 
     /// A manifest from words of the form `KIND/NAMESPACE/NAME`.
-    fn manifest(words: &str) -> Result<ParsedManifest, ManifestError> {
+    fn manifest(words: &str) -> Result<ParsedManifest, ManifestFileError> {
         let document = |word: &str| {
             let [kind, namespace, name] = word.split('/').collect::<Vec<_>>()[..] else {
                 panic!("{word}")

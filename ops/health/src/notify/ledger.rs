@@ -31,7 +31,7 @@ pub(super) struct DeliveryLog {
 
 /// Why a ConfigMap was not written. After a timeout, the write may still happen.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum WriteError {
+pub(super) enum ConfigMapWriteError {
     #[error("the write has timed out")]
     TimedOut,
     #[error("{}", controller_runtime::failure::message(.0))]
@@ -55,7 +55,7 @@ pub(super) async fn write(
     name: &str,
     data: Value,
     revision: Option<u64>,
-) -> Result<(), WriteError> {
+) -> Result<(), ConfigMapWriteError> {
     let mut object =
         json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}, "data": data});
 
@@ -69,9 +69,9 @@ pub(super) async fn write(
 
     let written = tokio::time::timeout(WRITE_MAX, writing)
         .await
-        .map_err(|_| WriteError::TimedOut)?;
+        .map_err(|_| ConfigMapWriteError::TimedOut)?;
 
-    written.map(drop).map_err(WriteError::Api)
+    written.map(drop).map_err(ConfigMapWriteError::Api)
 }
 
 impl DeliveryLog {

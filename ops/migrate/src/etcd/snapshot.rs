@@ -84,7 +84,7 @@ pub fn has_magic(start: &[u8]) -> bool {
 }
 
 impl EtcdSnapshot {
-    /// Verifies a file and reads its keys. Damage is reported as [`EvalErrorKind::InvalidData`].
+    /// Verifies a file and reads its keys. Damage is reported as [`ErrorKind::InvalidData`].
     pub fn open(path: &Path) -> io::Result<Self> {
         let file = File::open(path)?;
 
@@ -171,7 +171,7 @@ impl EtcdSnapshot {
     }
 }
 
-/// Builds a snapshot of etcd key by key. The file is valid only after [`Writer::finish`].
+/// Builds a snapshot of etcd key by key. The file is valid only after [`EtcdSnapshotWriter::finish`].
 pub struct EtcdSnapshotWriter {
     database: bolt::BoltWriter,
     last: u64,

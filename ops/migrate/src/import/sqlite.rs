@@ -59,7 +59,7 @@ pub(super) fn doubt_about_log(path: &Path, start: &[u8]) -> io::Result<Option<Fi
 }
 
 impl SqliteDatastore {
-    /// Verifies a file and reads its keys. Damage is reported as [`EvalErrorKind::InvalidData`].
+    /// Verifies a file and reads its keys. Damage is reported as [`ErrorKind::InvalidData`].
     pub(super) fn open(path: &Path) -> io::Result<Self> {
         let path = path.canonicalize()?;
 
