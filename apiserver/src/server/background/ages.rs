@@ -1,6 +1,6 @@
 //! Records the newest revision regularly, so that [`RevisionAges`] knows the age of lists.
 //!
-//! [`RevisionAges`]: crate::resources::storage::ages::Ages
+//! [`RevisionAges`]: crate::resources::storage::ages::RevisionAges
 
 use crate::state::ApiServerState;
 use std::sync::Arc;
