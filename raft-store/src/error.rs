@@ -10,7 +10,7 @@ use crate::member_id::MemberId;
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
     /// The data cannot be read or written, or it needs a higher feature level than this version supports
-    /// ([`io::EvalErrorKind::Unsupported`]). The data is not damaged.
+    /// ([`io::ErrorKind::Unsupported`]). The data is not damaged.
     #[error(transparent)]
     Medium(#[from] io::Error),
     /// The stored data is damaged. It must be replaced, never repaired in place.

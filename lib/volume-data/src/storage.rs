@@ -18,7 +18,7 @@ pub trait RepositoryStorage: Send + Sync + 'static {
     /// Reads a file, or a part of it.
     ///
     /// # Errors
-    /// Only a missing file has the kind [`io::EvalErrorKind::NotFound`].
+    /// Only a missing file has the kind [`io::ErrorKind::NotFound`].
     fn read(&self, path: &str, range: Option<Range<u64>>) -> io::Result<Bytes>;
 
     /// Writes a file atomically and durably, and creates its directories.

@@ -90,7 +90,7 @@ impl HistoryReader {
     /// changes of that time are incomplete, but a view is exact or refused.
     ///
     /// # Errors
-    /// [`io::EvalErrorKind::WouldBlock`] while they are being written after an overload.
+    /// [`io::ErrorKind::WouldBlock`] while they are being written after an overload.
     pub fn include_deletions(&mut self) -> io::Result<&mut Self> {
         match &self.older {
             OlderDeletions::Unwritten => {

@@ -237,7 +237,7 @@ pub(super) fn read_entry(message: wire::LogEntry) -> io::Result<RaftEntry> {
 }
 
 /// Decodes a command. One that needs a higher feature level than this version supports is an error of the kind
-/// [`io::EvalErrorKind::Unsupported`]: this member cannot apply it as the others do.
+/// [`io::ErrorKind::Unsupported`]: this member cannot apply it as the others do.
 pub(super) fn read_command(message: wire::Command) -> io::Result<Command> {
     let raised = match &message.body {
         Some(wire::command::Body::RaiseFeatureLevel(raise)) => raise.level,

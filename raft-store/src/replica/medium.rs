@@ -29,7 +29,7 @@ pub struct RaftStorage {
 /// Checks that no other process uses the store in a directory.
 ///
 /// # Errors
-/// It is in use ([`io::EvalErrorKind::ResourceBusy`]), or it cannot be read.
+/// It is in use ([`io::ErrorKind::ResourceBusy`]), or it cannot be read.
 pub fn check_unused(dir: &Path) -> io::Result<()> {
     log::check_unused(&dir.join(LOG))
 }

@@ -174,8 +174,8 @@ impl SnapshotReceiver {
     /// Writes the next bytes. Blocks on the disk.
     ///
     /// # Errors
-    /// The snapshot is damaged ([`io::EvalErrorKind::InvalidData`]), this version does not support its feature level
-    /// ([`io::EvalErrorKind::Unsupported`]), or the write failed.
+    /// The snapshot is damaged ([`io::ErrorKind::InvalidData`]), this version does not support its feature level
+    /// ([`io::ErrorKind::Unsupported`]), or the write failed.
     pub fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.0.write(bytes)
     }
@@ -183,7 +183,7 @@ impl SnapshotReceiver {
     /// Must be called after the last byte. Syncs the snapshot to disk.
     ///
     /// # Errors
-    /// The snapshot is incomplete ([`io::EvalErrorKind::InvalidData`]), or the sync failed.
+    /// The snapshot is incomplete ([`io::ErrorKind::InvalidData`]), or the sync failed.
     pub fn finish(self) -> io::Result<SnapshotBody> {
         self.0.finish().map(SnapshotBody)
     }
