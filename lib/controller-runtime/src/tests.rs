@@ -300,7 +300,7 @@ async fn a_listener_that_panics_is_called_again_and_stops_no_other() {
             calls
                 .lock()
                 .expect("no panic")
-                .push(format!("{second}s {listener} {name} {old}>{new}"));
+                .push(format!("{second}s {listener} {name} from version {old} to {new}"));
         });
     }
 
@@ -312,10 +312,17 @@ async fn a_listener_that_panics_is_called_again_and_stops_no_other() {
             .is_err()
     );
 
-    let expected = "0s sound x 0>5, 0s faulty y 0>6, 0s sound y 0>6, 0s sound x 5>11, 0s faulty y 6>12, \
-                    0s sound y 6>12, 6s faulty x 0>11";
+    let expected = [
+        "0s sound x from version 0 to 5",
+        "0s faulty y from version 0 to 6",
+        "0s sound y from version 0 to 6",
+        "0s sound x from version 5 to 11",
+        "0s faulty y from version 6 to 12",
+        "0s sound y from version 6 to 12",
+        "6s faulty x from version 0 to 11",
+    ];
 
-    assert_eq!(calls.lock().expect("no panic").join(", "), expected);
+    assert_eq!(*calls.lock().expect("no panic"), expected);
 }
 
 /// The worker ended and kept its key, so that a few objects stopped a controller.

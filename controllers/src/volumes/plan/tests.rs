@@ -2,8 +2,7 @@
 
 use super::*;
 
-/// `NAME SIZE [WORD=VALUE]...`; the words are `class`, `phase`, `modes`, `ref` (a claim's `namespace/name` or
-/// `namespace/name/uid`), `mode`, `driver` and `policy`.
+/// An available volume from its name, its size and further settings, such as `v 1Gi class=x`.
 fn volume(text: &str) -> Value {
     let mut words = text.split_whitespace();
     let name = words.next().expect("a name");
@@ -20,19 +19,19 @@ fn volume(text: &str) -> Value {
             ("class", class) => set(&mut volume, "spec.storageClassName", class),
             ("phase", phase) => set(&mut volume, "status.phase", phase),
             ("driver", driver) => set(&mut volume, "spec.csi.driver", driver),
-            ("mode", mode) => set(&mut volume, "spec.volumeMode", mode),
-            ("policy", policy) => set(&mut volume, "spec.persistentVolumeReclaimPolicy", policy),
-            ("modes", modes) => {
+            ("volume-mode", mode) => set(&mut volume, "spec.volumeMode", mode),
+            ("reclaim", policy) => set(&mut volume, "spec.persistentVolumeReclaimPolicy", policy),
+            ("access", modes) => {
                 set(
                     &mut volume,
                     "spec.accessModes",
                     json!(modes.split(',').collect::<Vec<_>>()),
                 );
             }
-            ("ref", reference) => {
-                let parts: Vec<&str> = reference.split('/').collect();
-                let uid = parts.get(2).copied().unwrap_or("");
-                let reference = json!({"namespace": parts[0], "name": parts[1], "uid": uid});
+            ("claim-uid", uid) => set(&mut volume, "spec.claimRef.uid", uid),
+            ("claim", reference) => {
+                let (namespace, claim) = reference.split_once('/').expect("a namespace and a name");
+                let reference = json!({"namespace": namespace, "name": claim, "uid": ""});
                 set(&mut volume, "spec.claimRef", reference);
             }
             (word, _) => panic!("unknown word {word}"),
@@ -80,13 +79,13 @@ fn a_claim_gets_the_smallest_matching_volume() {
     check(&[], "wait FailedBinding");
     check(&["a 1Gi"], "wait FailedBinding");
     check(&["a 5Gi", "b 3Gi", "c 4Gi"], "bind b");
-    check(&["a 2Gi modes=ReadOnlyMany"], "wait FailedBinding");
-    check(&["a 2Gi modes=ReadWriteOnce,ReadOnlyMany", "b 3Gi"], "bind b");
+    check(&["a 2Gi access=ReadOnlyMany"], "wait FailedBinding");
+    check(&["a 2Gi access=ReadWriteOnce,ReadOnlyMany", "b 3Gi"], "bind b");
     check(&["a 2Gi class=x"], "wait FailedBinding");
     check(&["a 2Gi phase=Released"], "wait FailedBinding");
-    check(&["a 2Gi mode=Block"], "wait FailedBinding");
-    check(&["a 2Gi ref=n/other", "b 9Gi ref=n/c", "c 2Gi"], "bind b");
-    check(&["a 2Gi ref=n/c/other-uid"], "wait FailedBinding");
+    check(&["a 2Gi volume-mode=Block"], "wait FailedBinding");
+    check(&["a 2Gi claim=n/other", "b 9Gi claim=n/c", "c 2Gi"], "bind b");
+    check(&["a 2Gi claim=n/c claim-uid=other-uid"], "wait FailedBinding");
 }
 
 #[test]
@@ -96,9 +95,9 @@ fn a_claim_with_a_chosen_volume_waits_for_that_volume() {
     let check = |volume: &str, expected: &str| assert_eq!(step(&claim, &[volume], &[]), expected, "{volume}");
     check("w 5Gi", "wait");
     check("v 5Gi", "bind v");
-    check("v 5Gi ref=n/c", "bind v");
-    check("v 5Gi ref=n/c/u", "bind v");
-    check("v 5Gi ref=n/d", "wait FailedBinding");
+    check("v 5Gi claim=n/c", "bind v");
+    check("v 5Gi claim=n/c claim-uid=u", "bind v");
+    check("v 5Gi claim=n/d", "wait FailedBinding");
     check("v 1Gi", "wait VolumeMismatch");
     check("v 5Gi class=x", "wait VolumeMismatch");
 }
@@ -110,8 +109,11 @@ fn a_bound_claim_without_its_volume_is_lost() {
     assert_eq!(step(&claim, &[], &[]), "lost ClaimLost");
     set(&mut claim, "spec.volumeName", "v");
     assert_eq!(step(&claim, &[], &[]), "lost ClaimLost");
-    assert_eq!(step(&claim, &["v 1Gi ref=n/c/u"], &[]), "bind v");
-    assert_eq!(step(&claim, &["v 1Gi ref=n/d/x"], &[]), "lost ClaimMisbound");
+    assert_eq!(step(&claim, &["v 1Gi claim=n/c claim-uid=u"], &[]), "bind v");
+    assert_eq!(
+        step(&claim, &["v 1Gi claim=n/d claim-uid=x"], &[]),
+        "lost ClaimMisbound"
+    );
 }
 
 #[test]
@@ -208,35 +210,51 @@ fn the_phase_of_a_volume_follows_its_claim() {
     };
 
     check("v 1Gi", None, "Available");
-    check("v 1Gi ref=n/c", None, "Available");
-    check("v 1Gi ref=n/c/u", Some(("u", "v")), "Bound");
-    check("v 1Gi ref=n/c/u", Some(("u", "")), "wake");
-    check("v 1Gi ref=n/c/u mode=Block", Some(("u", "")), "VolumeMismatch");
-    check("v 1Gi ref=n/c/u phase=Bound", None, "Released");
-    check("v 1Gi ref=n/c/u phase=Bound", Some(("newer", "v")), "Released");
-    check("v 1Gi ref=n/c/u phase=Released policy=Retain", None, "nothing");
+    check("v 1Gi claim=n/c", None, "Available");
+    check("v 1Gi claim=n/c claim-uid=u", Some(("u", "v")), "Bound");
+    check("v 1Gi claim=n/c claim-uid=u", Some(("u", "")), "wake");
+    check(
+        "v 1Gi claim=n/c claim-uid=u volume-mode=Block",
+        Some(("u", "")),
+        "VolumeMismatch",
+    );
+    check("v 1Gi claim=n/c claim-uid=u phase=Bound", None, "Released");
+    check(
+        "v 1Gi claim=n/c claim-uid=u phase=Bound",
+        Some(("newer", "v")),
+        "Released",
+    );
+    check(
+        "v 1Gi claim=n/c claim-uid=u phase=Released reclaim=Retain",
+        None,
+        "nothing",
+    );
 
     check(
-        "v 1Gi ref=n/c/u phase=Released policy=Delete",
+        "v 1Gi claim=n/c claim-uid=u phase=Released reclaim=Delete",
         None,
         "Failed VolumeFailedDelete",
     );
 
     check(
-        "v 1Gi ref=n/c/u phase=Released policy=Delete driver=d",
+        "v 1Gi claim=n/c claim-uid=u phase=Released reclaim=Delete driver=d",
         None,
         "nothing",
     );
 
-    check("v 1Gi ref=n/c/u phase=Failed policy=Delete", None, "nothing");
+    check(
+        "v 1Gi claim=n/c claim-uid=u phase=Failed reclaim=Delete",
+        None,
+        "nothing",
+    );
 
     check(
-        "v 1Gi ref=n/c/u phase=Released policy=Recycle",
+        "v 1Gi claim=n/c claim-uid=u phase=Released reclaim=Recycle",
         None,
         "Failed VolumeFailedRecycle",
     );
 
-    check("v 1Gi ref=n/c/u", Some(("u", "w")), "unbind null");
+    check("v 1Gi claim=n/c claim-uid=u", Some(("u", "w")), "unbind null");
 }
 
 #[test]
@@ -271,14 +289,14 @@ fn a_claim_with_a_data_source_gets_no_empty_volume() {
         );
 
         assert_eq!(
-            step(&claim, &["filled 1Gi class=x ref=n/c/u"], &class),
+            step(&claim, &["filled 1Gi class=x claim=n/c claim-uid=u"], &class),
             "bind filled"
         );
     }
 
     annotate(&mut plain, provisioning::FILLED_BY, "a1");
     assert_eq!(step(&plain, &["free 1Gi class=x"], &class), "provision n");
-    let bound = claim_side(&plain, &volume("filled 1Gi class=x ref=n/c/u")).expect("a change");
+    let bound = claim_side(&plain, &volume("filled 1Gi class=x claim=n/c claim-uid=u")).expect("a change");
 
     assert!(
         !wants_data(&bound),

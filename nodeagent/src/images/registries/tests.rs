@@ -1,4 +1,4 @@
-//! An attempt is written as `NAME` or `NAME USER@HOST`. The alias in a name is replaced by `<URL>` of its mirror.
+//! Which names, mirrors and logins a pull tries, and which files are refused.
 
 use std::path::Path;
 
@@ -23,11 +23,11 @@ fn check(file: &str, image: &str, expected: &[&str]) {
         assert_eq!(is_alias(&name), mirror.is_some());
 
         let name = mirror.map_or(name.clone(), |url| {
-            format!("<{url}>/{}", name.split_once('/').unwrap().1)
+            format!("{} from mirror {url}", name.split_once('/').unwrap().1)
         });
 
-        let login =
-            login.map(|PullAuth { auth, .. }| format!(" {}@{}", auth.username, &auth.server_address[8..]));
+        let login = login
+            .map(|PullAuth { auth, .. }| format!(" as {} at {}", auth.username, &auth.server_address[8..]));
 
         name + &login.unwrap_or_default()
     };
@@ -44,19 +44,22 @@ fn each_login_is_bound_to_its_host() {
     let logins = "configs: {a.example: {auth: {username: a, password: p}}, b.example: {auth: {auth: Yjpw}}, \
                   index.docker.io: {auth: {username: hub, password: p}}}";
 
-    check("", "r.example/x:1", &["r.example/x:1 pod@r.example"]);
-    check("# nothing", "x:1", &["x:1 pod@registry-1.docker.io"]);
+    check("", "r.example/x:1", &["r.example/x:1 as pod at r.example"]);
+    check("# nothing", "x:1", &["x:1 as pod at registry-1.docker.io"]);
 
     check(
         logins,
         "x:1",
-        &["x:1 pod@registry-1.docker.io", "x:1 hub@registry-1.docker.io"],
+        &[
+            "x:1 as pod at registry-1.docker.io",
+            "x:1 as hub at registry-1.docker.io",
+        ],
     );
 
     check(
         logins,
         "a.example:5000/x:1",
-        &["a.example:5000/x:1 pod@a.example:5000"],
+        &["a.example:5000/x:1 as pod at a.example:5000"],
     );
 
     let older = "auths: {a.example: {username: a, password: p}}";
@@ -64,7 +67,10 @@ fn each_login_is_bound_to_its_host() {
     check(
         older,
         "a.example/x:1",
-        &["a.example/x:1 pod@a.example", "a.example/x:1 a@a.example"],
+        &[
+            "a.example/x:1 as pod at a.example",
+            "a.example/x:1 as a at a.example",
+        ],
     );
 
     let one = format!("{logins}\nmirrors: {{r.example: {{endpoint: [open.example, a.example]}}}}");
@@ -72,16 +78,19 @@ fn each_login_is_bound_to_its_host() {
     check(
         &one,
         "r.example/x:1",
-        &["r.example/x:1 a@a.example", "r.example/x:1 pod@r.example"],
+        &[
+            "r.example/x:1 as a at a.example",
+            "r.example/x:1 as pod at r.example",
+        ],
     );
 
     check(
         &format!("{logins}\nmirrors: {{r.example: {{endpoint: [b.example, a.example]}}}}"),
         "r.example/x:1",
         &[
-            "<https://b.example/v2>/x:1 b@b.example",
-            "<https://a.example/v2>/x:1 a@a.example",
-            "r.example/x:1 pod@r.example",
+            "x:1 from mirror https://b.example/v2 as b at b.example",
+            "x:1 from mirror https://a.example/v2 as a at a.example",
+            "r.example/x:1 as pod at r.example",
         ],
     );
 }
@@ -98,7 +107,7 @@ fn a_file_may_have_several_names_of_dockers_registry() {
     };
 
     for image in ["x:1", "registry-1.docker.io/library/x:1"] {
-        let [pod, a, b] = ["pod", "a", "b"].map(|user| format!("{image} {user}@registry-1.docker.io"));
+        let [pod, a, b] = ["pod", "a", "b"].map(|user| format!("{image} as {user} at registry-1.docker.io"));
         check(&file("a", "a"), image, &[pod.as_str(), a.as_str()]);
         check(&file("a", "b"), image, &[pod.as_str(), b.as_str(), a.as_str()]);
     }
@@ -138,9 +147,9 @@ mirrors:
         ("busybox:1", "library/busybox:1"),
     ] {
         let expected = [
-            format!("<http://localhost:5000/v2>/{path}"),
-            format!("<https://m.example/v2/hub>/{path}"),
-            format!("{image} pod@registry-1.docker.io"),
+            format!("{path} from mirror http://localhost:5000/v2"),
+            format!("{path} from mirror https://m.example/v2/hub"),
+            format!("{image} as pod at registry-1.docker.io"),
         ];
 
         check(file, image, &expected.each_ref().map(String::as_str));

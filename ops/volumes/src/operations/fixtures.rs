@@ -51,9 +51,9 @@ pub(super) fn claim(name: &str) -> Value {
     json!({"metadata": {"namespace": SHOP, "name": name, "uid": name, "resourceVersion": "1"}, "spec": spec})
 }
 
-/// A pod that has a claim for each letter, and no node. The pod `bare` has no controller.
-pub(super) fn pod(name: &str, claims: &str) -> Value {
-    let volume = |claim: char| json!({"persistentVolumeClaim": {"claimName": claim.to_string()}});
+/// A pod that has these claims, and no node. The pod `bare` has no controller.
+pub(super) fn pod(name: &str, claims: &[&str]) -> Value {
+    let volume = |claim: &str| json!({"persistentVolumeClaim": {"claimName": claim}});
 
     let owners: Vec<_> = (name != "bare")
         .then(|| json!({"controller": true}))
@@ -61,5 +61,5 @@ pub(super) fn pod(name: &str, claims: &str) -> Value {
         .collect();
 
     let metadata = json!({"namespace": SHOP, "name": name, "uid": name, "ownerReferences": owners});
-    json!({"metadata": metadata, "spec": {"volumes": claims.chars().map(volume).collect::<Vec<_>>()}})
+    json!({"metadata": metadata, "spec": {"volumes": claims.iter().copied().map(volume).collect::<Vec<_>>()}})
 }

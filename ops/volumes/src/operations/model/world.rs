@@ -28,7 +28,7 @@ pub(super) const SERVERS: usize = 3;
 /// The data of every backup.
 pub(super) const BACKED_UP: u64 = 1_000_000;
 const NAMES: [&str; 2] = ["pvc-a", "pvc-b"];
-const USERS: [(&str, &str); 2] = [("set", "ab"), ("bare", "a")];
+const USERS: [(&str, &[&str]); 2] = [("set", &["a", "b"]), ("bare", &["a"])];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum OperationViolation {
@@ -301,7 +301,7 @@ impl OperationModel {
     }
 
     /// What the controller, the scheduler and the node do for one pod. Each may be slow.
-    fn run_pod(&mut self, name: &str, claims: &str) {
+    fn run_pod(&mut self, name: &str, claims: &[&str]) {
         let Some(mut pod) = self.objects.get(PODS, SHOP, name) else {
             if name == "set" {
                 self.create_pod(fixtures::pod(name, claims));

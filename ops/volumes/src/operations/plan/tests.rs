@@ -38,7 +38,7 @@ fn cluster(changes: &Value) -> InMemoryObjects {
     }
 
     let mut objects = fixtures::cluster();
-    let mut pod = fixtures::pod("set", "ab");
+    let mut pod = fixtures::pod("set", &["a", "b"]);
     set(&mut pod, "spec.nodeName", "m");
     objects.insert(PODS, pod);
     objects.insert(CLAIMS, fixtures::claim("new"));
@@ -126,7 +126,7 @@ fn admit(
     admission::next(objects, &operation("x", request.clone()), &inputs)
 }
 
-/// Checks a part of the result: the phase, `CLAIM>NODE` for each new dataset, the skipped claims, and the message.
+/// Checks a part of the result: the phase, the node to which each claim goes, the skipped claims, and the message.
 #[track_caller]
 fn check(request: &Value, changes: Value, expected: &str) {
     let record = admit(&cluster(&changes), request, &[]).expect("a decision");
@@ -134,12 +134,12 @@ fn check(request: &Value, changes: Value, expected: &str) {
     let copies = record
         .claims
         .iter()
-        .filter_map(|claim| Some(format!(" {}>{}", claim.name, claim.to.as_ref()?.node)));
+        .filter_map(|claim| Some(format!(" {} to {}", claim.name, claim.to.as_ref()?.node)));
 
     let found = format!(
-        "{:?}{} {:?} {}",
+        "{:?}{} skipping {:?} {}",
         record.phase,
-        copies.collect::<String>(),
+        copies.collect::<Vec<_>>().join(" and"),
         record.skipped(),
         record.message
     );
@@ -162,18 +162,18 @@ fn a_move_takes_all_volumes_of_a_pod_to_a_node_where_it_can_run() {
     let tolerant = json!({"spec": {"tolerations": [{"key": "k", "operator": "Exists"}]}});
     let pinned = json!({"metadata": {"managedFields": [{"fieldsV1": {"f:spec": {"f:nodeName": {}}}}]}});
     let mirror = json!({"metadata": {"annotations": {"kubernetes.io/config.mirror": "x"}}});
-    check(request, json!({}), "Copying a>n b>n");
+    check(request, json!({}), "Copying a to n and b to n");
 
     check(
         request,
         json!({"pods/set": {"status": {"phase": "Succeeded"}}}),
-        "Copying a>n []",
+        "Copying a to n skipping []",
     );
 
     check(
         request,
         json!({"nodes/n": taint, "pods/set": tolerant}),
-        "Copying a>n b>n",
+        "Copying a to n and b to n",
     );
 
     for (changes, reason) in [
@@ -213,7 +213,7 @@ fn a_move_takes_all_volumes_of_a_pod_to_a_node_where_it_can_run() {
             "no longer belongs",
         ),
     ] {
-        check(request, changes.clone(), "Failed []");
+        check(request, changes.clone(), "Failed skipping []");
         check(request, changes, reason);
     }
 }
@@ -225,7 +225,7 @@ fn the_scheduler_can_refuse_only_a_move_without_a_chosen_node() {
     check(
         &json!({"kind": "move"}),
         rejected.clone(),
-        "Failed [] no node can take shop/a, shop/b: n: no CPU",
+        "Failed skipping [] no node can take shop/a, shop/b: n: no CPU",
     );
 
     let forced = admit(&cluster(&rejected), &json!({"kind": "move", "to": "n"}), &[]).unwrap();
@@ -236,11 +236,11 @@ fn the_scheduler_can_refuse_only_a_move_without_a_chosen_node() {
     );
 
     let lost = json!({"nodes/n": {"rejected": true}, "nodes/m": ready("Unknown")});
-    check(&json!({"kind": "recover", "lost": "m"}), lost, "Copying a>n");
+    check(&json!({"kind": "recover", "lost": "m"}), lost, "Copying a to n");
 
     let mut objects = cluster(&json!({}));
     objects.insert(NODES, fixtures::node("o"));
-    objects.insert(PODS, fixtures::pod("peer", "z"));
+    objects.insert(PODS, fixtures::pod("peer", &["z"]));
 
     for (taken, free) in [("n", "o"), ("o", "n")] {
         let claims = json!([{"name": "z", "to": {"node": taken, "host": taken}}]);
@@ -254,7 +254,7 @@ fn the_scheduler_can_refuse_only_a_move_without_a_chosen_node() {
 fn a_move_to_the_own_node_converts_only_old_directories_that_fit() {
     let request = json!({"kind": "move", "to": "m"});
     let mut objects = cluster(&json!({}));
-    check(&request, json!({}), "Done []");
+    check(&request, json!({}), "Done skipping []");
     let mut old = objects.get(VOLUMES, "", "pvc-b").unwrap();
     Dataset::parse("pvc-b").unwrap().assign(&mut old, "m");
     objects.insert(VOLUMES, old);
@@ -343,9 +343,13 @@ fn a_restore_stays_on_its_node_and_a_recovery_needs_a_silent_one() {
     let both = json!([{"name": "a"}, {"name": "b"}]);
     let restore = &json!({"kind": "restore", "claims": both});
     let recover = &json!({"kind": "recover", "lost": "m"});
-    check(restore, json!({}), "Copying a>m [\"b\"]");
-    check(restore, json!({"nodes/m": null}), "Copying a>n");
-    check(restore, json!({"persistentvolumes/pvc-a": null}), "Copying a>m");
+    check(restore, json!({}), "Copying a to m skipping [\"b\"]");
+    check(restore, json!({"nodes/m": null}), "Copying a to n");
+    check(
+        restore,
+        json!({"persistentvolumes/pvc-a": null}),
+        "Copying a to m",
+    );
     check(restore, json!({"nodes/m": room(2)}), "it has room for 0Mi");
 
     check(
@@ -357,7 +361,7 @@ fn a_restore_stays_on_its_node_and_a_recovery_needs_a_silent_one() {
     check(
         &json!({"kind": "restore", "claims": [{"name": "new", "source": "pvc-a"}]}),
         json!({}),
-        "Copying new>m",
+        "Copying new to m",
     );
 
     check(recover, json!({}), "the node m is Ready");
@@ -368,14 +372,18 @@ fn a_restore_stays_on_its_node_and_a_recovery_needs_a_silent_one() {
         "the node m is not lost",
     );
 
-    check(recover, json!({"nodes/m": ready("Unknown")}), "Copying a>n");
-    check(&json!({"kind": "recover", "lost": "n"}), json!({}), "Done []");
+    check(recover, json!({"nodes/m": ready("Unknown")}), "Copying a to n");
+    check(
+        &json!({"kind": "recover", "lost": "n"}),
+        json!({}),
+        "Done skipping []",
+    );
     let failure = json!({"code": "Unavailable", "what": "the bucket does not answer"});
 
     check(
         &json!({"kind": "restore", "offers": {"1": {"failure": failure}}}),
         json!({}),
-        "Failed [] the bucket",
+        "Failed skipping [] the bucket",
     );
 }
 
@@ -645,7 +653,7 @@ fn no_volume_gets_a_name_that_a_tenant_has_chosen() {
     check(
         &json!({"kind": "clone", "claims": [{"name": "new"}]}),
         changes.clone(),
-        "Done []",
+        "Done skipping []",
     );
 
     let restore = |source: &str| json!({"kind": "restore", "claims": [{"name": "new", "source": source}]});
@@ -656,7 +664,7 @@ fn no_volume_gets_a_name_that_a_tenant_has_chosen() {
         "names the volume pvc-gone, which does not exist",
     );
 
-    check(&restore("pvc-gone"), changes, "Copying new>");
+    check(&restore("pvc-gone"), changes, "Copying new to ");
 }
 
 #[test]
@@ -883,7 +891,7 @@ fn a_saved_pod_does_not_wait_for_its_lost_node() {
 
     let interrupted = operation(
         "x",
-        json!({"kind": "recover", "lost": "m", "claims": [claim], "pods": [fixtures::pod("set", "ab")]}),
+        json!({"kind": "recover", "lost": "m", "claims": [claim], "pods": [fixtures::pod("set", &["a", "b"])]}),
     );
 
     for (status, is_forced) in [("Unknown", true), ("True", false)] {
