@@ -42,7 +42,7 @@ pub fn described(snapshot: &ResticSnapshot) -> BackupCandidate {
     }
 }
 
-/// The value of the tag `namespace`, `claim`, `node` or `dataset_id`.
+/// The value of the tag `namespace`, `claim`, `node` or `copy`.
 pub fn tag<'a>(snapshot: &'a ResticSnapshot, name: &str) -> Option<&'a str> {
     snapshot
         .tags
