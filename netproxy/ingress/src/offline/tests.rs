@@ -87,8 +87,8 @@ fn backend() -> Value {
     json!({"service": {"name": "web", "port": {"number": 80}}})
 }
 
-/// An Ingress from its namespace and its name, which is also the year of its creation, and from words: `HOST/PATH`, `tls=HOST`
-/// or `default`.
+/// An Ingress from its namespace and its name, which is also the year of its creation, and from words: `HOST/PATH`, `tls-host=HOST`
+/// or `default-backend`.
 fn ingress(key: &str, words: &str) -> Value {
     let (namespace, name) = key.split_once('/').unwrap();
     let mut rules = Vec::new();
@@ -96,7 +96,7 @@ fn ingress(key: &str, words: &str) -> Value {
 
     for word in words.split_whitespace() {
         tls.extend(
-            word.strip_prefix("tls=")
+            word.strip_prefix("tls-host=")
                 .map(|host| json!({"hosts": [host], "secretName": "tls"})),
         );
 
@@ -109,7 +109,7 @@ fn ingress(key: &str, words: &str) -> Value {
     }
 
     let metadata = json!({"namespace": namespace, "name": name, "creationTimestamp": format!("{name:0>4}-01-01T00:00:00Z")});
-    let spec = json!({"rules": rules, "tls": tls, "defaultBackend": words.contains("default").then(backend)});
+    let spec = json!({"rules": rules, "tls": tls, "defaultBackend": words.contains("default-backend").then(backend)});
     json!({"kind": "Ingress", "metadata": metadata, "spec": spec})
 }
 
@@ -206,7 +206,7 @@ fn a_host_of_another_namespace_is_shared_with_warnings_or_refused() {
             "none",
         ),
         ("*.example/", "*.example/login", "y.example/login", "b", "a"),
-        ("default", "/login", "y.example/login", "b", "a"),
+        ("default-backend", "/login", "y.example/login", "b", "a"),
     ] {
         let mut cluster = cluster("warn");
         apply(&mut cluster, "a/2001", first);
@@ -307,8 +307,8 @@ fn of_two_ingresses_that_have_a_host_the_older_keeps_it() {
 fn refusal_also_covers_certificates_and_rules_without_a_host() {
     let mut cluster = cluster("warn");
     let [own, other] = ["a", "b"].map(|namespace| secret(&mut cluster, namespace, 0));
-    apply(&mut cluster, "a/2001", "x.example/shop tls=*.example");
-    apply(&mut cluster, "b/2002", "/login tls=x.example");
+    apply(&mut cluster, "a/2001", "x.example/shop tls-host=*.example");
+    apply(&mut cluster, "b/2002", "/login tls-host=x.example");
 
     for (setting, certificate, answer) in [("warn", other, "b"), ("refuse", own, "none")] {
         set(&mut cluster, setting);
@@ -329,7 +329,7 @@ fn refusal_also_covers_certificates_and_rules_without_a_host() {
     }
 }
 
-/// Applies an [`ingress`] with one more entry of `tls` without hosts for each word `has=NAME,…`. Its certificate has these DNS
+/// Applies an [`ingress`] with one more entry of `tls` without hosts for each word `certificate-for=NAME,…`. Its certificate has these DNS
 /// names, and the key of the Ingress as its common name.
 fn apply_with_certificates(cluster: &mut OfflineIngress, key: &str, words: &str) {
     let mut ingress = ingress(key, words);
@@ -337,15 +337,16 @@ fn apply_with_certificates(cluster: &mut OfflineIngress, key: &str, words: &str)
 
     for (at, names) in words
         .split_whitespace()
-        .filter_map(|word| word.strip_prefix("has="))
+        .filter_map(|word| word.strip_prefix("certificate-for="))
         .enumerate()
     {
         let mut fields =
             rcgen::CertificateParams::new(names.split(',').map(str::to_owned).collect::<Vec<_>>()).unwrap();
 
-        fields
-            .distinguished_name
-            .push(rcgen::DnType::CommonName, format!("{key}{}", "+".repeat(at)));
+        fields.distinguished_name.push(
+            rcgen::DnType::CommonName,
+            format!("{key}{}", "-second".repeat(at)),
+        );
 
         let own = rcgen::KeyPair::generate().unwrap();
 
@@ -368,7 +369,7 @@ fn apply_with_certificates(cluster: &mut OfflineIngress, key: &str, words: &str)
     cluster.settle();
 }
 
-/// The common name of the certificate for a host: the key of its Ingress, with `+` for a second one, or `listed`.
+/// The common name of the certificate for a host: the key of its Ingress, with `-second` for a second one, or `listed`.
 fn served(cluster: &OfflineIngress, host: &str) -> String {
     let Some(found) = cluster.table.certificate(&(INGRESS.to_owned(), 443), host) else {
         return "none".to_owned();
@@ -393,63 +394,66 @@ fn served(cluster: &OfflineIngress, host: &str) -> String {
 fn certificates_without_hosts_are_found_by_their_names_and_take_no_host_of_another_namespace() {
     for (ingresses, expected) in [
         (
-            "a/1 x.example/ has=x.example; a/2 y.example/ has=y.example",
+            "a/1 x.example/ certificate-for=x.example; a/2 y.example/ certificate-for=y.example",
             "a/1 a/2 a/1",
         ),
         (
-            "a/1 x.example/ has=x.example; b/2 y.example/ has=y.example",
+            "a/1 x.example/ certificate-for=x.example; b/2 y.example/ certificate-for=y.example",
             "a/1 b/2 a/1",
         ),
         (
-            "a/1 x.example/ y.example/ has=x.example has=Y.example",
-            "a/1 a/1+ a/1",
+            "a/1 x.example/ y.example/ certificate-for=x.example certificate-for=Y.example",
+            "a/1 a/1-second a/1",
         ),
         (
-            "c/1 has=z.test; a/2 has=*.example; a/3 x.example/; a/4 y.example/ has=y.example",
+            "c/1 certificate-for=z.test; a/2 certificate-for=*.example; a/3 x.example/; a/4 y.example/ certificate-for=y.example",
             "a/2 a/4 c/1",
         ),
         (
-            "a/1 x.example/ tls=x.example; a/2 has=x.example,y.example",
+            "a/1 x.example/ tls-host=x.example; a/2 certificate-for=x.example,y.example",
             "listed a/2 a/2",
         ),
         // A renewal, and one for other names.
         (
-            "c/1 has=z.test; a/2 x.example/ has=x.example; a/2 x.example/ has=y.example has=x.example",
-            "a/2+ a/2 c/1",
+            "c/1 certificate-for=z.test; a/2 x.example/ certificate-for=x.example; a/2 x.example/ certificate-for=y.example certificate-for=x.example",
+            "a/2-second a/2 c/1",
         ),
         // An older Ingress names the host in its certificate, and also in a rule.
         (
-            "c/1 has=z.test; a/3 x.example/ has=*.example; b/2 has=x.example",
+            "c/1 certificate-for=z.test; a/3 x.example/ certificate-for=*.example; b/2 certificate-for=x.example",
             "a/3 a/3 c/1",
         ),
         (
-            "c/1 has=z.test; a/3 x.example/ has=x.example; b/2 x.example/ has=x.example",
+            "c/1 certificate-for=z.test; a/3 x.example/ certificate-for=x.example; b/2 x.example/ certificate-for=x.example",
             "a/3 c/1 c/1",
         ),
         // The host has no certificate of its own, or that of a listed wildcard.
         (
-            "c/1 has=z.test; a/3 x.example/; b/2 has=x.example,y.example",
+            "c/1 certificate-for=z.test; a/3 x.example/; b/2 certificate-for=x.example,y.example",
             "c/1 b/2 c/1",
         ),
-        ("a/3 tls=*.example; b/2 has=x.example", "listed listed b/2"),
+        (
+            "a/3 tls-host=*.example; b/2 certificate-for=x.example",
+            "listed listed b/2",
+        ),
         // A rule for one name does not displace the wildcard of another namespace.
         (
-            "c/1 has=z.test; a/3 *.example/ has=*.example; b/2 x.example/ has=x.example",
+            "c/1 certificate-for=z.test; a/3 *.example/ certificate-for=*.example; b/2 x.example/ certificate-for=x.example",
             "a/3 a/3 c/1",
         ),
         (
-            "c/1 has=z.test; a/3 tls=*.example; b/2 x.example/ has=x.example",
+            "c/1 certificate-for=z.test; a/3 tls-host=*.example; b/2 x.example/ certificate-for=x.example",
             "listed listed c/1",
         ),
         // A name in a certificate does not reserve the host.
         (
-            "b/1 z.test/ has=z.test,*.example; a/2 x.example/ has=x.example",
+            "b/1 z.test/ certificate-for=z.test,*.example; a/2 x.example/ certificate-for=x.example",
             "a/2 b/1 b/1",
         ),
         // The namespace that gets the requests by a rule without a host is preferred.
         (
-            "a/2 / has=z.test has=x.example; b/1 has=x.example,*",
-            "a/2+ DEFAULT a/2",
+            "a/2 / certificate-for=z.test certificate-for=x.example; b/1 certificate-for=x.example,*",
+            "a/2-second DEFAULT a/2",
         ),
     ] {
         for (setting, default) in [("warn", "b/1"), ("refuse", "a/2")] {
@@ -476,9 +480,9 @@ fn certificates_without_hosts_are_found_by_their_names_and_take_no_host_of_anoth
 #[test]
 fn sites_with_their_own_certificates_do_not_compete_for_the_default() {
     let mut cluster = cluster("refuse");
-    apply_with_certificates(&mut cluster, "a/1", "x.example/ has=x.example");
-    apply_with_certificates(&mut cluster, "b/2", "y.example/ has=*.example");
-    apply_with_certificates(&mut cluster, "c/3", "z.test/ has=other.test");
+    apply_with_certificates(&mut cluster, "a/1", "x.example/ certificate-for=x.example");
+    apply_with_certificates(&mut cluster, "b/2", "y.example/ certificate-for=*.example");
+    apply_with_certificates(&mut cluster, "c/3", "z.test/ certificate-for=other.test");
 
     assert_eq!(
         ["a/1", "b/2", "c/3"].map(|key| reasons(&cluster, key)),
@@ -506,7 +510,7 @@ fn a_further_ingress_for_a_host_does_not_repeat_the_plans_of_the_others() {
 #[test]
 fn a_secret_is_copied_once_and_an_ingress_that_is_too_large_keeps_its_rules() {
     let mut cluster = cluster("warn");
-    let hosts: String = (0..3000).map(|at| format!(" tls=h{at}.example")).collect();
+    let hosts: String = (0..3000).map(|at| format!(" tls-host=h{at}.example")).collect();
     secret(&mut cluster, "a", 500_000);
     apply(&mut cluster, "a/2001", &format!("x.example/ {hosts}"));
 

@@ -137,11 +137,7 @@ async fn start() -> SocketAddr {
 
 /// Sends a request and returns the head of the response.
 async fn ask(stream: &mut TcpStream, path: &str, host_and_headers: &str) -> String {
-    let request = format!(
-        "GET {path} HTTP/1.1\r\nhost: {}\r\n\r\n",
-        host_and_headers.replace('|', "\r\n")
-    );
-
+    let request = format!("GET {path} HTTP/1.1\r\nhost: {host_and_headers}\r\n\r\n");
     stream.write_all(request.as_bytes()).await.expect("sends");
     let mut head = String::new();
 
@@ -160,18 +156,22 @@ async fn requests_follow_the_rules() {
         ("/app?a=%2e", "A.b.Example.:80", "Seen: HTTP/1.1 /app?a=%2e {"),
         (
             "/app/",
-            "a.example|x-forwarded-for: 192.0.2.1",
+            "a.example\r\nx-forwarded-for: 192.0.2.1",
             "x-forwarded-for: 127.0.0.1,",
         ),
-        ("/app", "a.example|cookie: a|cookie: b", "cookie: a; b"),
+        ("/app", "a.example\r\ncookie: a\r\ncookie: b", "cookie: a; b"),
         (
             "/app",
-            "a.example|connection: host, x-real-ip",
+            "a.example\r\nconnection: host, x-real-ip",
             "x-real-ip: 127.0.0.1",
         ),
-        ("/app", "a.example|connection: upgrade|upgrade: h2c", "200 OK"),
+        (
+            "/app",
+            "a.example\r\nconnection: upgrade\r\nupgrade: h2c",
+            "200 OK",
+        ),
         ("/app", "example", "404 Not"),
-        ("/app", "a.example|host: b.example", "400 Bad"),
+        ("/app", "a.example\r\nhost: b.example", "400 Bad"),
         ("/app", "b@a.example", "400 Bad"),
         ("http://other/app", "a.example", "404 Not"),
         ("/app", &("a.".repeat(20_000) + "example"), "400 Bad"),
@@ -185,7 +185,7 @@ async fn requests_follow_the_rules() {
         ("/slow", "a.example", "504 Gateway"),
         ("/old/a?b", "a.example", "Location: https://a.example/new/a?b\r"),
         ("/strip?b", "a.example", "HTTP/1.1 /?b {"),
-        ("/strip/a", "a.example|a: old", " a: b"),
+        ("/strip/a", "a.example\r\na: old", " a: b"),
     ] {
         let head = ask(
             &mut TcpStream::connect(address).await.expect("connects"),
@@ -205,7 +205,7 @@ async fn a_websocket_carries_bytes_in_both_directions() {
     let head = ask(
         &mut stream,
         "/app",
-        "a.example|connection: keep-alive, Upgrade|upgrade: WebSocket",
+        "a.example\r\nconnection: keep-alive, Upgrade\r\nupgrade: WebSocket",
     )
     .await;
 

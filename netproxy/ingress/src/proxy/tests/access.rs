@@ -7,10 +7,10 @@ use super::cluster::*;
 use super::*;
 
 const BASIC: &str = "auth-type=basic; auth-secret=users";
-const ROOT: &str = "x.example/>web";
+const ROOT: &str = "x.example/ to web";
 
 fn login(credentials: &str) -> String {
-    format!("/|Authorization: Basic {}", STANDARD.encode(credentials))
+    format!("/\r\nAuthorization: Basic {}", STANDARD.encode(credentials))
 }
 
 async fn with_users() -> IngressFixture {
@@ -38,10 +38,10 @@ async fn passwords_are_checked_with_each_kind_of_hash() {
 
         cluster
             .check(&[
-                ("/", r#"401|Www-Authenticate: Basic realm="The \"shop\"""#),
+                ("/", r#"401 and Www-Authenticate: Basic realm="The \"shop\"""#),
                 (
                     &login("ada:a rather long password"),
-                    "200|lacks authorization=|lacks Www-",
+                    "200 and lacks authorization= and lacks Www-",
                 ),
                 (&login("ada:a rather long passworD"), "401"),
                 (&login("ada:"), "401"),
@@ -96,7 +96,7 @@ async fn a_protection_that_cannot_be_applied_closes_the_rules() {
             "auth-type=basic; auth-secret=b/users",
             "must be in the namespace a",
         ),
-        ("auth-type=basic; auth-secret=costly", "entry 1|lacks abcdef"),
+        ("auth-type=basic; auth-secret=costly", "entry 1 and lacks abcdef"),
         ("auth-type=basic; auth-secret=tls", "has no users"),
         ("auth-tls-secret=b/users", "must be in the namespace a"),
         ("auth-tls-verify-client=on", "needs auth-tls-secret"),
@@ -139,12 +139,16 @@ async fn a_protection_that_cannot_be_applied_closes_the_rules() {
         ),
     ] {
         expect(
-            &cluster.ingress("a/i", "x.example/admin>web", annotations),
-            &format!("answers 503|{why}"),
+            &cluster.ingress("a/i", "x.example/admin to web", annotations),
+            &format!("answers 503 and {why}"),
             annotations,
         );
 
-        expect(&cluster.get("/admin").await, "503|cannot be applied", annotations);
+        expect(
+            &cluster.get("/admin").await,
+            "503 and cannot be applied",
+            annotations,
+        );
 
         assert_eq!(
             cluster
@@ -184,7 +188,7 @@ async fn other_annotations_only_warn_and_so_do_all_in_an_existing_cluster() {
 
     expect(
         &cluster.ingress("a/i", ROOT, &(many + "server-snippet=a")),
-        "answers 503|23 further annotations|a38, a39",
+        "answers 503 and 23 further annotations and a38, a39",
         "",
     );
 
@@ -192,7 +196,7 @@ async fn other_annotations_only_warn_and_so_do_all_in_an_existing_cluster() {
 
     let warnings = cluster.ingress(
         "a/i",
-        "x.example/>web tls",
+        "x.example/ to web with tls",
         &format!("{BASIC}; server-snippet=a; rewrite-target=/b"),
     );
 
@@ -203,7 +207,7 @@ async fn other_annotations_only_warn_and_so_do_all_in_an_existing_cluster() {
         4
     );
 
-    cluster.check(&[("/a", "200|GET /a ")]).await;
+    cluster.check(&[("/a", "200 and GET /a ")]).await;
 
     assert_eq!(
         cluster
@@ -232,7 +236,7 @@ async fn nodes_of_an_earlier_version_serve_no_protected_rule() {
             "a/next",
         ),
     ] {
-        assert_eq!(cluster.ingress("a/i", "x.example/admin>next", annotations), "");
+        assert_eq!(cluster.ingress("a/i", "x.example/admin to next", annotations), "");
 
         assert_eq!(
             cluster
@@ -244,7 +248,7 @@ async fn nodes_of_an_earlier_version_serve_no_protected_rule() {
         );
     }
 
-    let too_many = format!("x.example/{}>web ", "a".repeat(100_000)).repeat(11);
+    let too_many = format!("x.example/{} to web, ", "a".repeat(100_000)).repeat(11);
     expect(&cluster.ingress("a/i", &too_many, BASIC), "SyncFailed", "");
     cluster.check(&[("/admin", "503")]).await;
 }
@@ -256,7 +260,7 @@ async fn no_spelling_of_a_path_avoids_its_protection() {
 
     cluster.ingress(
         "a/i",
-        "x.example/app/admin>web x.example/café>web x.example/th%C3%A9>web",
+        "x.example/app/admin to web, x.example/café to web, x.example/th%C3%A9 to web",
         BASIC,
     );
 
@@ -275,12 +279,14 @@ async fn no_spelling_of_a_path_avoids_its_protection() {
         ])
         .await;
 
-    cluster.ingress("a/open", "x.example/.*>web", "use-regex=true");
+    cluster.ingress("a/open", "x.example/.* to web", "use-regex=true");
     cluster.check(&[("/APP/Admin", "401")]).await;
     cluster.ingress("a/open", ROOT, "limit-rps=100");
     cluster.check(&[("/app%2fadmin", "400")]).await;
     assert_eq!(cluster.count(""), 0);
-    cluster.check(&[("/app/a%2fb;c", "200|GET /app/a%2fb;c ")]).await;
+    cluster
+        .check(&[("/app/a%2fb;c", "200 and GET /app/a%2fb;c ")])
+        .await;
 }
 
 #[tokio::test]
@@ -290,7 +296,7 @@ async fn addresses_are_allowed_and_denied() {
     for (annotations, request, statuses) in [
         (
             "whitelist-source-range=10.0.0.0/8, 127.0.0.2",
-            "/|X-Forwarded-For: 127.0.0.2",
+            "/\r\nX-Forwarded-For: 127.0.0.2",
             ["403", "200"],
         ),
         (
@@ -352,7 +358,7 @@ async fn each_client_has_its_own_limits() {
             ""
         );
 
-        for (client, last) in [(1, "503|too many"), (2, "503"), (3, "200")] {
+        for (client, last) in [(1, "503 and too many"), (2, "503"), (3, "200")] {
             for status in ["200", "200", "200", last] {
                 expect(
                     &exchange(cluster.connect(client, 0).await, "/").await,
@@ -377,10 +383,14 @@ async fn each_client_has_its_own_limits() {
 
     let (listener, address) = listen().await;
     cluster.service("a/slow", &[address]);
-    cluster.ingress("a/i", "x.example/>web x.example/slow>slow", "limit-connections=1");
+    cluster.ingress(
+        "a/i",
+        "x.example/ to web, x.example/slow to slow",
+        "limit-connections=1",
+    );
     let first = tokio::spawn(exchange(cluster.connect(1, 0).await, "/slow"));
     let accepted = listener.accept().await.unwrap();
-    cluster.check(&[("/", "503|too many")]).await;
+    cluster.check(&[("/", "503 and too many")]).await;
 
     expect(
         &exchange(cluster.connect(2, 0).await, "/").await,
@@ -398,21 +408,22 @@ async fn a_service_decides_about_each_request() {
     let mut cluster = IngressFixture::start().await;
     let url = "auth-url=http://web.b.svc.cluster.local/auth?for=$escaped_request_uri; auth-response-headers=X-User, X-Groups";
     assert_eq!(cluster.ingress("a/i", ROOT, url), "");
-    let forged = "X-User: forged|X_User: forged|X-Groups: forged|Connection: x-user|X-Original-Url: other";
+    let forged =
+        "X-User: forged\r\nX_User: forged\r\nX-Groups: forged\r\nConnection: x-user\r\nX-Original-Url: other";
 
     cluster
         .check(&[
             (
-                &format!("POST /a?b|Verdict: 200|{forged}|Content-Length: 2||hi"),
-                "200|from a/web|x-user=ada|body=hi|Set-Cookie: session=new|lacks forged|lacks Www-",
+                &format!("POST /a?b\r\nVerdict: 200\r\n{forged}\r\nContent-Length: 2\r\n\r\nhi"),
+                "200 and from a/web and x-user=ada and body=hi and Set-Cookie: session=new and lacks forged and lacks Www-",
             ),
-            ("/", "401|Www-Authenticate: Bearer|lacks from |lacks Set-Cookie"),
-            ("/|Verdict: 403", "403|lacks from "),
-            ("/|Verdict: 302", "500"),
+            ("/", "401 and Www-Authenticate: Bearer and lacks from  and lacks Set-Cookie"),
+            ("/\r\nVerdict: 403", "403 and lacks from "),
+            ("/\r\nVerdict: 302", "500"),
         ])
         .await;
 
-    let asked = "GET /auth?for=%2Fa%3Fb |x-original-url=http://x.example/a?b\n|x-original-method=POST|\nhost=web.b.svc|body=\n|lacks =other";
+    let asked = "GET /auth?for=%2Fa%3Fb  and x-original-url=http://x.example/a?b\n and x-original-method=POST and \nhost=web.b.svc and body=\n and lacks =other";
     expect(&cluster.received.lock().unwrap()[0], asked, "");
     let options = "auth-signin=https://$host/start; auth-signin-redirect-param=to; auth-method=POST; auth-always-set-cookie=true; auth-request-redirect=/back";
     assert_eq!(cluster.ingress("a/i", ROOT, &format!("{url}; {options}")), "");
@@ -421,9 +432,9 @@ async fn a_service_decides_about_each_request() {
         .check(&[
             (
                 "/a",
-                "302|Location: https://x.example/start?to=http://x.example%2Fa\r",
+                "302 and Location: https://x.example/start?to=http://x.example%2Fa\r",
             ),
-            ("/|Verdict: 403", "403|Set-Cookie"),
+            ("/\r\nVerdict: 403", "403 and Set-Cookie"),
         ])
         .await;
 
@@ -439,22 +450,22 @@ async fn a_service_decides_about_each_request() {
         ("https://secure.a.svc:80/auth", "200"),
     ] {
         cluster.ingress("a/i", ROOT, &format!("auth-url={url}"));
-        cluster.check(&[("/|Verdict: 200", status)]).await;
+        cluster.check(&[("/\r\nVerdict: 200", status)]).await;
     }
 }
 
 #[tokio::test]
 async fn a_service_on_the_same_host_must_be_of_the_same_namespace() {
     let mut cluster = IngressFixture::start().await;
-    cluster.ingress("a/i", "x.example/app>web", "auth-url=https://$host/auth/check");
+    cluster.ingress("a/i", "x.example/app to web", "auth-url=https://$host/auth/check");
 
     for (key, rules, status) in [
         ("a/open", ROOT, "500"),
-        ("b/other", "x.example/auth>web", "500"),
-        ("a/own", "x.example/auth/check>next", "200"),
+        ("b/other", "x.example/auth to web", "500"),
+        ("a/own", "x.example/auth/check to next", "200"),
     ] {
         cluster.ingress(key, rules, "");
-        cluster.check(&[("/app|Verdict: 200", status)]).await;
+        cluster.check(&[("/app\r\nVerdict: 200", status)]).await;
     }
 
     cluster.check(&[("/app", "401")]).await;
@@ -493,7 +504,7 @@ async fn clients_need_a_certificate_of_the_authority() {
         (
             "",
             Some(own.issue("ada")),
-            "200|verify=SUCCESS|subject-dn=CN=ada\n|issuer-dn=CN=own\n|lacks ssl-client-cert",
+            "200 and verify=SUCCESS and subject-dn=CN=ada\n and issuer-dn=CN=own\n and lacks ssl-client-cert",
         ),
         ("", Some(own.issue("eve")), "400"),
         ("", Some(other.issue("ada")), "400"),
@@ -514,31 +525,31 @@ async fn clients_need_a_certificate_of_the_authority() {
         (
             "error-page=https://help.example/",
             None,
-            "302|Location: https://help.example/",
+            "302 and Location: https://help.example/",
         ),
-        ("verify-client=optional", None, "200|verify=NONE"),
+        ("verify-client=optional", None, "200 and verify=NONE"),
         ("verify-client=optional", Some(other.issue("ada")), "400"),
         (
             "verify-client=optional_no_ca",
             Some(other.issue("ada")),
-            "200|verify=FAILED",
+            "200 and verify=FAILED",
         ),
-        ("verify-client=off", None, "200|lacks ssl-client"),
+        ("verify-client=off", None, "200 and lacks ssl-client"),
     ] {
         assert_eq!(
             cluster.ingress(
                 "a/i",
-                "x.example/>web tls",
+                "x.example/ to web with tls",
                 &format!("auth-tls-secret=a/ca; auth-tls-{options}")
             ),
             ""
         );
 
         let response = cluster
-            .get_secure("x.example", pair, "/|Ssl-Client-Subject-Dn: forged")
+            .get_secure("x.example", pair, "/\r\nSsl-Client-Subject-Dn: forged")
             .await;
 
-        expect(&response, &format!("{wanted}|lacks forged"), options);
+        expect(&response, &format!("{wanted} and lacks forged"), options);
     }
 }
 
@@ -547,9 +558,13 @@ async fn client_certificates_cover_the_whole_host_and_no_other() {
     let mut cluster = IngressFixture::start().await;
     let other = Authority::new("other");
     cluster.secret("b/ca", &[("ca.crt", &other.0.pem())]);
-    cluster.ingress("a/second", "x.example/second>web z.example/>web", "");
-    cluster.ingress("a/i", "x.example/>web tls", "auth-tls-secret=tls");
-    cluster.ingress("b/i", "y.example/>web z.example/b>web", "auth-tls-secret=ca");
+    cluster.ingress("a/second", "x.example/second to web, z.example/ to web", "");
+    cluster.ingress("a/i", "x.example/ to web with tls", "auth-tls-secret=tls");
+    cluster.ingress(
+        "b/i",
+        "y.example/ to web, z.example/b to web",
+        "auth-tls-secret=ca",
+    );
 
     for (name, pair, request, status) in [
         (
@@ -583,7 +598,8 @@ async fn the_solvers_of_cert_manager_work_under_redirects_and_authentication() {
     let mut cluster = with_users().await;
     let address = cluster.backend("solver").await;
     cluster.service("a/cm-acme-http-solver-a", &[address]);
-    let solver = |token: &str| format!("x.example/.well-known/acme-challenge/{token}>cm-acme-http-solver-a");
+    let solver =
+        |token: &str| format!("x.example/.well-known/acme-challenge/{token} to cm-acme-http-solver-a");
 
     assert_eq!(
         cluster.ingress(
@@ -605,7 +621,7 @@ async fn the_solvers_of_cert_manager_work_under_redirects_and_authentication() {
 
         cluster.ingress(
             "a/i",
-            &format!("x.example/(.*)>web {} tls", solver("added")),
+            &format!("x.example/(.*) to web, {} with tls", solver("added")),
             &annotations,
         );
 
@@ -613,7 +629,7 @@ async fn the_solvers_of_cert_manager_work_under_redirects_and_authentication() {
             let path = format!("/.well-known/acme-challenge/{token}");
 
             cluster
-                .check(&[(&path, &format!("200|from solver|GET {path} "))])
+                .check(&[(&path, &format!("200 and from solver and GET {path} "))])
                 .await;
         }
 

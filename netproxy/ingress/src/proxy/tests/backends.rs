@@ -10,8 +10,8 @@ use crate::certificates;
 use crate::proxy::backend_stream::BackendStream as _;
 use crate::proxy::stream::ByteStream;
 
-const OK: &str = "HTTP/1.1 200 OK|Content-Length: 0||";
-const STRAY: &str = "HTTP/1.1 200 Stray|Content-Length: 0||";
+const OK: &str = "HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n";
+const STRAY: &str = "HTTP/1.1 200 Stray\r\nContent-Length: 0\r\n\r\n";
 
 fn acceptor(authority: &Authority) -> TlsAcceptor {
     let own = certificates::certified(&authority.issue("backend.example")).unwrap();
@@ -20,10 +20,7 @@ fn acceptor(authority: &Authority) -> TlsAcceptor {
 }
 
 async fn write(stream: &mut impl ByteStream, text: &str) {
-    stream
-        .write_all(text.replace('|', "\r\n").as_bytes())
-        .await
-        .unwrap();
+    stream.write_all(text.as_bytes()).await.unwrap();
 
     stream.flush().await.unwrap();
 }
@@ -48,7 +45,7 @@ async fn is_used_again(
     client.write_all(message(request).as_bytes()).await.unwrap();
     let mut first = accept().await;
     read_head(&mut first).await;
-    let mut body = vec![0; request.split_once("||").map_or(0, |(_, body)| body.len())];
+    let mut body = vec![0; request.split_once("\r\n\r\n").map_or(0, |(_, body)| body.len())];
     first.read_exact(&mut body).await.unwrap();
     write(&mut first, response).await;
     expect(&read_head(&mut client).await, "HTTP/1.1 ", request);
@@ -67,11 +64,11 @@ async fn is_used_again(
 
     write(
         &mut second,
-        "HTTP/1.1 200 OK|Content-Length: 0|Connection: close||",
+        "HTTP/1.1 200 OK\r\nContent-Length: 0\r\nConnection: close\r\n\r\n",
     )
     .await;
 
-    expect(&next.await.unwrap(), "200|lacks Stray", request);
+    expect(&next.await.unwrap(), "200 and lacks Stray", request);
     is_used
 }
 
@@ -84,32 +81,38 @@ async fn a_connection_with_unexpected_bytes_is_not_given_to_another_client() {
     for tls in [None, Some(&acceptor(&cluster.authority))] {
         cluster.ingress(
             "a/i",
-            "x.example/>played",
+            "x.example/ to played",
             tls.map_or("", |_| "backend-protocol=HTTPS"),
         );
 
         for (messages, expected) in [
             (["/", OK, ""], true),
-            (["POST /|Content-Length: 2||ab", OK, ""], true),
-            (["/", "HTTP/1.1 304 Same||", ""], true),
+            (["POST /\r\nContent-Length: 2\r\n\r\nab", OK, ""], true),
+            (["/", "HTTP/1.1 304 Same\r\n\r\n", ""], true),
             (["/", OK, STRAY], false),
-            (["/", OK, "|"], false),
+            (["/", OK, "\r\n"], false),
             (["/", &format!("{OK}{STRAY}"), ""], false),
-            (["/", &format!("|{OK}"), ""], false),
-            (["/", "HTTP/1.1 204 None||", STRAY], false),
+            (["/", &format!("\r\n{OK}"), ""], false),
+            (["/", "HTTP/1.1 204 None\r\n\r\n", STRAY], false),
             // In the other cases, the bytes may arrive only after the next request was sent.
-            (["HEAD /", "HTTP/1.1 200 OK|Content-Length: 41||", ""], false),
-            (["/", "HTTP/1.1 304 Same|Content-Length: 41||", ""], false),
-            (["/|Content-Length: 2||ab", OK, ""], false),
+            (
+                ["HEAD /", "HTTP/1.1 200 OK\r\nContent-Length: 41\r\n\r\n", ""],
+                false,
+            ),
+            (
+                ["/", "HTTP/1.1 304 Same\r\nContent-Length: 41\r\n\r\n", ""],
+                false,
+            ),
+            (["/\r\nContent-Length: 2\r\n\r\nab", OK, ""], false),
             (
                 [
-                    "POST /|Content-Length: 2||ab",
-                    "HTTP/1.1 404 No|Content-Length: 0||",
+                    "POST /\r\nContent-Length: 2\r\n\r\nab",
+                    "HTTP/1.1 404 No\r\nContent-Length: 0\r\n\r\n",
                     "",
                 ],
                 false,
             ),
-            (["POST /|Content-Length: 4||ab", OK, ""], false),
+            (["POST /\r\nContent-Length: 4\r\n\r\nab", OK, ""], false),
         ] {
             assert_eq!(
                 is_used_again(&cluster, (&listener, tls), messages).await,
@@ -125,7 +128,7 @@ async fn a_stray_answer_of_an_authentication_service_admits_no_client() {
     let mut cluster = IngressFixture::start().await;
     let (listener, address) = listen().await;
     cluster.service("a/played", &[address]);
-    cluster.ingress("a/i", "x.example/>web", "auth-url=http://played.a.svc/");
+    cluster.ingress("a/i", "x.example/ to web", "auth-url=http://played.a.svc/");
     let mut kept = Vec::new();
 
     for _ in 0..2 {
@@ -133,7 +136,7 @@ async fn a_stray_answer_of_an_authentication_service_admits_no_client() {
         let (mut service, _) = listener.accept().await.unwrap();
         service.set_nodelay(true).unwrap();
         read_head(&mut service).await;
-        write(&mut service, "HTTP/1.1 403 No|Content-Length: 0||").await;
+        write(&mut service, "HTTP/1.1 403 No\r\nContent-Length: 0\r\n\r\n").await;
         expect(&asking.await.unwrap(), "403", "");
         write(&mut service, STRAY).await;
         kept.push(service);

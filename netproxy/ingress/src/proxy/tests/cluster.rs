@@ -300,8 +300,8 @@ pub fn metadata(key: &str) -> Value {
     json!({"namespace": namespace, "name": name})
 }
 
-/// `rules` are words: `HOST/PATH>SERVICE`, or `tls` for the certificate of `x.example`. `annotations` are `NAME=VALUE` between
-/// `; `, and a name without a prefix is one of ingress-nginx.
+/// An Ingress with rules like `x.example/ to web, x.example/app to next with tls`, whose certificate is that of
+/// `x.example`, and annotations like `use-regex=true; app-root=/app`. A name without a prefix is one of ingress-nginx.
 pub fn ingress(key: &str, rules: &str, annotations: &str) -> Value {
     let rule = |(url, service): (&str, &str)| {
         let (host, path) = url.split_at(url.find('/').unwrap());
@@ -326,26 +326,28 @@ pub fn ingress(key: &str, rules: &str, annotations: &str) -> Value {
     }
 
     let tls = rules
-        .ends_with(" tls")
+        .ends_with(" with tls")
         .then(|| json!([{"hosts": ["x.example"], "secretName": "tls"}]));
 
     let rules: Vec<_> = rules
-        .split(' ')
-        .filter_map(|word| word.split_once('>'))
+        .trim_end_matches(" with tls")
+        .split(", ")
+        .filter_map(|text| text.split_once(" to "))
         .map(rule)
         .collect();
 
     json!({"kind": "Ingress", "metadata": metadata, "spec": {"rules": rules, "tls": tls}})
 }
 
-/// Completes `[METHOD ][HOST]/PATH|HEADER|…[||BODY]`. The usual host is `x.example`.
+/// Completes a request that starts like `/a` or `PUT y.example/a`, and may go on with headers and a body as in HTTP.
+/// The usual method is `GET`, and the usual host `x.example`.
 pub fn message(request: &str) -> String {
-    let (head, body) = request.split_once("||").unwrap_or((request, ""));
-    let (line, headers) = head.split_at(head.find('|').unwrap_or(head.len()));
+    let (head, body) = request.split_once("\r\n\r\n").unwrap_or((request, ""));
+    let (line, headers) = head.split_at(head.find("\r\n").unwrap_or(head.len()));
     let (method, url) = line.split_once(' ').unwrap_or(("GET", line));
     let (host, path) = url.split_at(url.find('/').unwrap());
     let host = if host.is_empty() { "x.example" } else { host };
-    format!("{method} {path} HTTP/1.1|Host: {host}|Connection: close{headers}||{body}").replace('|', "\r\n")
+    format!("{method} {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close{headers}\r\n\r\n{body}")
 }
 
 pub async fn exchange(mut stream: impl ByteStream, request: &str) -> String {
@@ -375,10 +377,10 @@ pub async fn read_head(stream: &mut impl ByteStream) -> String {
     head
 }
 
-/// `wanted` has parts between `|`: a status, texts that must occur, and after `lacks ` texts that must not.
+/// Checks a text against a description like `200 and from a/web and lacks forged`: its status, and what it contains or lacks.
 #[track_caller]
 pub fn expect(text: &str, wanted: &str, about: &str) {
-    for part in wanted.split('|') {
+    for part in wanted.split(" and ") {
         let holds = match (part.strip_prefix("lacks "), part.parse::<u16>()) {
             (Some(absent), _) => !text.contains(absent),
             (_, Ok(_)) => text.get(9..12) == Some(part),

@@ -10,7 +10,7 @@ async fn played() -> (IngressFixture, TcpListener) {
     let mut cluster = IngressFixture::start().await;
     let (listener, address) = listen().await;
     cluster.service("a/played", &[address]);
-    cluster.ingress("a/i", "x.example/>played x.example/web>web", "");
+    cluster.ingress("a/i", "x.example/ to played, x.example/web to web", "");
     (cluster, listener)
 }
 
@@ -22,49 +22,46 @@ async fn next_request(listener: &TcpListener) -> (TcpStream, String) {
 }
 
 async fn write(stream: &mut TcpStream, text: &str) {
-    stream
-        .write_all(text.replace('|', "\r\n").as_bytes())
-        .await
-        .unwrap();
+    stream.write_all(text.as_bytes()).await.unwrap();
 }
 
 #[tokio::test]
 async fn only_a_trusted_proxy_can_describe_the_client() {
     let mut cluster = IngressFixture::start().await;
     cluster.set(json!({"ingress-annotations": "apply", "ingress-trusted-proxies": "127.0.0.2,10.0.0.0/8"}));
-    cluster.ingress("a/i", "x.example/>web", "");
+    cluster.ingress("a/i", "x.example/ to web", "");
 
     cluster.ingress(
         "a/j",
-        "y.example/>web",
+        "y.example/ to web",
         "force-ssl-redirect=true; allowlist-source-range=192.0.2.1,127.0.0.2",
     );
 
-    let claims = "/|X-Forwarded-For: 192.0.2.9, 192.0.2.1, 10.0.0.1|X-Forwarded-Proto: https|X-Forwarded-Port: 1|\
-        X-Forwarded-Prefix: /claimed|X_Forwarded_For: forged|Proxy: forged|Forwarded: claimed|X-Forwarded-Host: claimed";
+    let claims = "/\r\nX-Forwarded-For: 192.0.2.9, 192.0.2.1, 10.0.0.1\r\nX-Forwarded-Proto: https\r\nX-Forwarded-Port: 1\r\n\
+        X-Forwarded-Prefix: /claimed\r\nX_Forwarded_For: forged\r\nProxy: forged\r\nForwarded: claimed\r\nX-Forwarded-Host: claimed";
 
     for (client, request, wanted) in [
         (
             1,
             claims,
-            "for=127.0.0.1\n|proto=http\n|port=80\n|lacks claimed|lacks forged",
+            "for=127.0.0.1\n and proto=http\n and port=80\n and lacks claimed and lacks forged",
         ),
         (1, "x.example:8080/", "port=8080\n"),
         (
             2,
             claims,
-            "for=192.0.2.1\n|x-real-ip=192.0.2.1\n|proto=https|port=1\n|prefix=/claimed|host=claimed|lacks forged",
+            "for=192.0.2.1\n and x-real-ip=192.0.2.1\n and proto=https and port=1\n and prefix=/claimed and host=claimed and lacks forged",
         ),
         (1, &format!("y.example{claims}"), "308"),
         (2, &format!("y.example{claims}"), "200"),
         (
             2,
-            "y.example/|X-Forwarded-Proto: https|X-Forwarded-For: 192.0.2.1|X-Forwarded-For: 192.0.2.9",
+            "y.example/\r\nX-Forwarded-Proto: https\r\nX-Forwarded-For: 192.0.2.1\r\nX-Forwarded-For: 192.0.2.9",
             "403",
         ),
         (
             2,
-            "y.example/|X-Forwarded-Proto: https|X-Forwarded-For: 192.0.2.1, unknown",
+            "y.example/\r\nX-Forwarded-Proto: https\r\nX-Forwarded-For: 192.0.2.1, unknown",
             "403",
         ),
     ] {
@@ -80,7 +77,7 @@ async fn only_a_trusted_proxy_can_describe_the_client() {
 async fn the_proxy_protocol_is_required_of_the_balancers_and_refused_of_others() {
     let mut cluster = IngressFixture::start().await;
     cluster.set(json!({"ingress-proxy-protocol": "127.0.0.2"}));
-    cluster.ingress("a/i", "x.example/>web tls", "");
+    cluster.ingress("a/i", "x.example/ to web with tls", "");
     let line = b"PROXY TCP4 192.0.2.1 192.0.2.2 1 80\r\n".to_vec();
     let binary = |rest: &[u8]| [b"\r\n\r\n\0\r\nQUIT\n", rest].concat();
 
@@ -141,43 +138,43 @@ async fn any_protocol_but_http_can_follow_an_upgrade() {
 
     write(
         &mut client,
-        "POST / HTTP/1.1|Host: x.example|Connection: upgrade|Upgrade: own/1|Content-Length: 2||hi",
+        "POST / HTTP/1.1\r\nHost: x.example\r\nConnection: upgrade\r\nUpgrade: own/1\r\nContent-Length: 2\r\n\r\nhi",
     )
     .await;
 
     let (mut backend, head) = next_request(&listener).await;
-    expect(&head, "Upgrade: own/1\r|Connection: Upgrade\r", "");
+    expect(&head, "Upgrade: own/1\r and Connection: Upgrade\r", "");
     assert_eq!(backend.read_u16().await.unwrap().to_be_bytes(), *b"hi");
 
     write(
         &mut backend,
-        "HTTP/1.1 101 Go|Connection: upgrade|Upgrade: own/1||early",
+        "HTTP/1.1 101 Go\r\nConnection: upgrade\r\nUpgrade: own/1\r\n\r\nearly",
     )
     .await;
 
     backend.shutdown().await.unwrap();
-    expect(&read_head(&mut client).await, "101|Upgrade: own/1\r", "");
+    expect(&read_head(&mut client).await, "101 and Upgrade: own/1\r", "");
     write(&mut client, "late").await;
     assert_eq!([rest(client).await, rest(backend).await], ["early", "late"]);
 
     let refused = tokio::spawn(exchange(
         cluster.connect(1, 0).await,
-        "/|Connection: upgrade|Upgrade: own, H2C",
+        "/\r\nConnection: upgrade\r\nUpgrade: own, H2C",
     ));
 
     let (mut backend, head) = next_request(&listener).await;
-    write(&mut backend, "HTTP/1.1 101 Go|Upgrade: h2c||").await;
-    expect(&(refused.await.unwrap() + &head), "502|lacks Upgrade", "");
+    write(&mut backend, "HTTP/1.1 101 Go\r\nUpgrade: h2c\r\n\r\n").await;
+    expect(&(refused.await.unwrap() + &head), "502 and lacks Upgrade", "");
 }
 
 #[tokio::test]
 async fn a_half_closed_client_gets_its_response() {
     let (cluster, listener) = played().await;
     let mut client = cluster.connect(1, 0).await;
-    write(&mut client, "GET / HTTP/1.1|Host: x.example||").await;
+    write(&mut client, "GET / HTTP/1.1\r\nHost: x.example\r\n\r\n").await;
     client.shutdown().await.unwrap();
     let (mut backend, _) = next_request(&listener).await;
-    write(&mut backend, "HTTP/1.1 200 OK|Content-Length: 4||ab").await;
+    write(&mut backend, "HTTP/1.1 200 OK\r\nContent-Length: 4\r\n\r\nab").await;
     expect(&read_head(&mut client).await, "200", "");
     write(&mut backend, "cd").await;
     assert_eq!(rest(client).await, "abcd");
@@ -187,7 +184,7 @@ async fn a_half_closed_client_gets_its_response() {
 async fn the_request_of_a_client_that_has_left_is_cancelled() {
     let (cluster, listener) = played().await;
     let mut client = cluster.connect(1, 0).await;
-    write(&mut client, "GET / HTTP/1.1|Host: x.example||").await;
+    write(&mut client, "GET / HTTP/1.1\r\nHost: x.example\r\n\r\n").await;
     let (backend, _) = next_request(&listener).await;
     drop(client);
     assert_eq!(rest(backend).await, "");
@@ -202,21 +199,21 @@ async fn an_early_refusal_of_the_backend_reaches_a_client_that_is_still_sending(
 
         write(
             &mut client,
-            "PUT / HTTP/1.1|Host: x.example|Content-Length: 20000000||",
+            "PUT / HTTP/1.1\r\nHost: x.example\r\nContent-Length: 20000000\r\n\r\n",
         )
         .await;
 
         let refusing = async {
             write(
                 &mut next_request(&listener).await.0,
-                "HTTP/1.1 413 Large|Content-Length: 3||why",
+                "HTTP/1.1 413 Large\r\nContent-Length: 3\r\n\r\nwhy",
             )
             .await
         };
 
         let body = vec![0; 20_000_000];
         tokio::join!(client.write_all(&body), refusing).0.unwrap();
-        expect(&rest(client).await, "413|why", "");
+        expect(&rest(client).await, "413 and why", "");
     }
 }
 
@@ -227,13 +224,16 @@ async fn a_connection_to_a_backend_is_used_again_only_after_a_clean_response() {
     let mut kept = None;
 
     for (response, is_clean) in [
-        ("Content-Length: 0||", true),
-        ("Transfer-Encoding: chunked||0||", true),
-        ("Content-Length: 0||HTTP/1.1 500 Stray|Content-Length: 0||", false),
-        ("Content-Length: 0|Connection: close||", false),
-        ("Content-Length: 0||", true),
+        ("Content-Length: 0\r\n\r\n", true),
+        ("Transfer-Encoding: chunked\r\n\r\n0\r\n\r\n", true),
+        (
+            "Content-Length: 0\r\n\r\nHTTP/1.1 500 Stray\r\nContent-Length: 0\r\n\r\n",
+            false,
+        ),
+        ("Content-Length: 0\r\nConnection: close\r\n\r\n", false),
+        ("Content-Length: 0\r\n\r\n", true),
     ] {
-        write(&mut client, "POST / HTTP/1.1|Host: x.example||").await;
+        write(&mut client, "POST / HTTP/1.1\r\nHost: x.example\r\n\r\n").await;
 
         let mut backend = match kept.take() {
             Some(backend) => backend,
@@ -242,11 +242,11 @@ async fn a_connection_to_a_backend_is_used_again_only_after_a_clean_response() {
 
         expect(
             &read_head(&mut backend).await,
-            "POST / |Content-Length: 0",
+            "POST /  and Content-Length: 0",
             response,
         );
 
-        write(&mut backend, &format!("HTTP/1.1 200 OK|{response}")).await;
+        write(&mut backend, &format!("HTTP/1.1 200 OK\r\n{response}")).await;
         expect(&read_head(&mut client).await, "200", response);
 
         if response.contains("chunked") {
@@ -261,7 +261,7 @@ async fn a_connection_to_a_backend_is_used_again_only_after_a_clean_response() {
     }
 
     // A request that changes something is not repeated after the backend has received it.
-    write(&mut client, "POST / HTTP/1.1|Host: x.example||").await;
+    write(&mut client, "POST / HTTP/1.1\r\nHost: x.example\r\n\r\n").await;
     read_head(&mut kept.take().unwrap()).await;
     expect(&read_head(&mut client).await, "502", "");
 }
@@ -322,7 +322,7 @@ async fn a_stopping_proxy_finishes_its_requests_and_serves_new_ones_meanwhile() 
     let (mut cluster, listener) = played().await;
     let idle = cluster.connect(1, 0).await;
     let mut busy = cluster.connect(1, 0).await;
-    write(&mut busy, "GET / HTTP/1.1|Host: x.example||").await;
+    write(&mut busy, "GET / HTTP/1.1\r\nHost: x.example\r\n\r\n").await;
     let (mut backend, _) = next_request(&listener).await;
     let proxy = cluster.proxy.clone();
     let listeners = std::mem::take(&mut cluster.listeners);
@@ -332,10 +332,10 @@ async fn a_stopping_proxy_finishes_its_requests_and_serves_new_ones_meanwhile() 
 
     assert_eq!(rest(idle).await, "");
     let mut later = cluster.connect(1, 0).await;
-    write(&mut later, "GET /web HTTP/1.1|Host: x.example||").await;
-    expect(&rest(later).await, "200|Connection: close", "");
+    write(&mut later, "GET /web HTTP/1.1\r\nHost: x.example\r\n\r\n").await;
+    expect(&rest(later).await, "200 and Connection: close", "");
     assert!(!draining.is_finished());
-    write(&mut backend, "HTTP/1.1 200 OK|Content-Length: 4||done").await;
-    expect(&rest(busy).await, "200|Connection: close|done", "");
+    write(&mut backend, "HTTP/1.1 200 OK\r\nContent-Length: 4\r\n\r\ndone").await;
+    expect(&rest(busy).await, "200 and Connection: close and done", "");
     until(|| draining.is_finished()).await;
 }

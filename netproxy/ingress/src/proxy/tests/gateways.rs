@@ -64,11 +64,11 @@ async fn patterns_match_whole_paths_headers_parameters_and_methods() {
     );
 
     cluster
-        .check(&["/v12", "/|N: b", "/?n=cc", "/shop.Cart/GetAll"].map(|request| (request, "200")))
+        .check(&["/v12", "/\r\nN: b", "/?n=cc", "/shop.Cart/GetAll"].map(|request| (request, "200")))
         .await;
 
     cluster
-        .check(&["/v12/a", "/V1", "/|N: ab", "/?n=cd", "/shop.Cart/Put"].map(|request| (request, "404")))
+        .check(&["/v12/a", "/V1", "/\r\nN: ab", "/?n=cd", "/shop.Cart/Put"].map(|request| (request, "404")))
         .await;
 
     expect(
@@ -96,8 +96,8 @@ async fn cors_repeats_what_a_wildcard_allows() {
     );
 
     cluster.check(&[
-        ("OPTIONS /|Origin: https://b.a.test|Access-Control-Request-Method: PUT|Access-Control-Request-Headers: a", "204|Origin: https://b.a.test\r|Methods: PUT\r|Headers: a\r|Credentials: true|Age: 5\r"),
-        ("/|Origin: https://a.example", "200|lacks Access-Control"),
+        ("OPTIONS /\r\nOrigin: https://b.a.test\r\nAccess-Control-Request-Method: PUT\r\nAccess-Control-Request-Headers: a", "204 and Origin: https://b.a.test\r and Methods: PUT\r and Headers: a\r and Credentials: true and Age: 5\r"),
+        ("/\r\nOrigin: https://a.example", "200 and lacks Access-Control"),
     ]).await;
 }
 
@@ -124,10 +124,10 @@ async fn mirrors_get_their_share_with_bodies_and_delay_no_response() {
     );
 
     for request in [
-        "PUT /|Content-Length: 2||hi",
-        "PUT /|Transfer-Encoding: chunked||1|h|1|i|0||",
+        "PUT /\r\nContent-Length: 2\r\n\r\nhi",
+        "PUT /\r\nTransfer-Encoding: chunked\r\n\r\n1\r\nh\r\n1\r\ni\r\n0\r\n\r\n",
     ] {
-        cluster.check(&[(request, "200|from a/web"); 5]).await;
+        cluster.check(&[(request, "200 and from a/web"); 5]).await;
     }
 
     until(|| cluster.count("body=hi\n") >= 15).await;
@@ -156,7 +156,7 @@ async fn a_policy_verifies_the_backend_and_never_falls_back_to_plain_text() {
             "gone",
             "backend.example",
             json!([]),
-            "NoValidCACertificate|InvalidCACertificateRef",
+            "NoValidCACertificate and InvalidCACertificateRef",
             "500",
         ),
         (
@@ -201,7 +201,7 @@ async fn a_policy_verifies_the_backend_and_never_falls_back_to_plain_text() {
             "own",
             "backend.example",
             json!([]),
-            "ancestorRef|lacks False",
+            "ancestorRef and lacks False",
             "sni=backend.example",
         ),
         (
@@ -238,14 +238,14 @@ async fn a_tls_route_shares_a_port_with_https() {
 
     expect(
         &route(&mut cluster, "TLSRoute", "secure", json!({})),
-        "Accepted|lacks False",
+        "Accepted and lacks False",
         "",
     );
 
     for (name, wanted) in [
-        ("y.example", "sni=y.example|lacks x-forwarded"),
+        ("y.example", "sni=y.example and lacks x-forwarded"),
         ("x.example", "from a/web"),
-        ("y.test", "no handshake|lacks alert"),
+        ("y.test", "no handshake and lacks alert"),
     ] {
         expect(&cluster.get_secure(name, None, "/").await, wanted, name);
     }

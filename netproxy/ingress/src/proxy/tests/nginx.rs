@@ -17,11 +17,12 @@ const SERVER: &str = "proxy_http_version 1.1; proxy_set_header Host x.example; p
 fn rows() -> Vec<[String; 4]> {
     let text = include_str!("nginx.tsv")
         .replace("LONG", &"a".repeat(20_000))
-        .replace("MANY", &"A: b|".repeat(150));
+        .replace("MANY", &r"A: b\r\n".repeat(150));
 
     let row = |line: &str| {
         let fields: Vec<_> = line.split('\t').collect();
-        [fields[0], fields[1], fields[2], fields[fields.len() - 1]].map(str::to_owned)
+        [fields[0], fields[1], fields[2], fields[fields.len() - 1]]
+            .map(|field| field.replace(r"\r", "\r").replace(r"\n", "\n"))
     };
 
     text.lines()
@@ -36,7 +37,7 @@ async fn play(
     [request, answer, ..]: &[String; 4],
 ) -> String {
     let request = if request.contains(" HTTP/") {
-        request.replace('|', "\r\n").replace("\\n", "\n")
+        request.clone()
     } else {
         message(request)
     };
@@ -53,10 +54,7 @@ async fn play(
 
         received = read_head(&mut stream).await;
 
-        stream
-            .write_all(answer.replace('|', "\r\n").as_bytes())
-            .await
-            .unwrap();
+        stream.write_all(answer.as_bytes()).await.unwrap();
     }
 }
 
@@ -65,7 +63,7 @@ async fn the_proxy_answers_as_the_table_says() {
     let mut cluster = IngressFixture::start().await;
     let (played, address) = listen().await;
     cluster.service("a/played", &[address]);
-    cluster.ingress("a/i", "/>web /app/>next /played/>played", "");
+    cluster.ingress("a/i", "/ to web, /app/ to next, /played/ to played", "");
 
     for row in rows() {
         expect(

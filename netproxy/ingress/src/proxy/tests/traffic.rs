@@ -3,19 +3,19 @@
 use super::cluster::*;
 use super::*;
 
-const ROOT: &str = "x.example/>web";
+const ROOT: &str = "x.example/ to web";
 
 #[tokio::test]
 async fn requests_are_redirected_and_rewritten() {
     let mut cluster = IngressFixture::start().await;
-    let secured = "x.example/>web y.example/>web tls";
+    let secured = "x.example/ to web, y.example/ to web with tls";
 
     for (rules, annotations, request, wanted) in [
         (
             secured,
             "",
-            "x.example:80/a?b|X-Forwarded-Proto: https",
-            "308|Location: https://x.example/a?b\r",
+            "x.example:80/a?b\r\nX-Forwarded-Proto: https",
+            "308 and Location: https://x.example/a?b\r",
         ),
         (secured, "", "y.example/", "200"),
         (secured, "ssl-redirect=false", "/", "200"),
@@ -25,19 +25,19 @@ async fn requests_are_redirected_and_rewritten() {
             ROOT,
             "permanent-redirect=https://y.example$request_uri",
             "/a?b",
-            "301|Location: https://y.example/a?b\r",
+            "301 and Location: https://y.example/a?b\r",
         ),
         (
             ROOT,
             "permanent-redirect=https://y.example; permanent-redirect-code=308",
             "/a",
-            "308|Location: https://y.example\r",
+            "308 and Location: https://y.example\r",
         ),
         (
             ROOT,
             "temporal-redirect=$request_uri",
             "//y.example",
-            "302|Location: http://x.example//y.example\r",
+            "302 and Location: http://x.example//y.example\r",
         ),
         (
             ROOT,
@@ -46,65 +46,70 @@ async fn requests_are_redirected_and_rewritten() {
             "307",
         ),
         (
-            "x.example/app>web",
+            "x.example/app to web",
             "app-root=/app",
             "/",
-            "302|Location: http://x.example/app\r",
+            "302 and Location: http://x.example/app\r",
         ),
-        ("x.example/app>web", "app-root=/app", "/app", "200"),
-        ("x.example/app>web", "app-root=/app", "/other", "404"),
+        ("x.example/app to web", "app-root=/app", "/app", "200"),
+        ("x.example/app to web", "app-root=/app", "/other", "404"),
         (
-            "x.example/a(/|$)(.*)>web",
+            "x.example/a(/|$)(.*) to web",
             "rewrite-target=/$2",
             "/A/b%2Fc%3F?d",
             "GET /b%2Fc%3F?d ",
         ),
         (
-            "x.example/a(/|$)(.*)>web",
+            "x.example/a(/|$)(.*) to web",
             "rewrite-target=/$2; x-forwarded-prefix=/a",
             "/a",
-            "GET / |x-forwarded-prefix=/a\n",
+            "GET /  and x-forwarded-prefix=/a\n",
         ),
-        ("x.example/a(/|$)(.*)>web", "rewrite-target=/$2", "/ab", "404"),
+        ("x.example/a(/|$)(.*) to web", "rewrite-target=/$2", "/ab", "404"),
         (
-            "x.example/a(.*)>web",
+            "x.example/a(.*) to web",
             "rewrite-target=/public/$1",
             "/a../secret",
             "400",
         ),
         (
-            "x.example/(.*)>web",
+            "x.example/(.*) to web",
             "rewrite-target=/?page=$1",
             "/a&admin=1?b",
             "GET /?page=a%26admin%3D1&b ",
         ),
-        ("x.example/(.*)>web", "rewrite-target=/${1}b?", "/a?c", "GET /ab "),
         (
-            "x.example/(.*)>web",
+            "x.example/(.*) to web",
+            "rewrite-target=/${1}b?",
+            "/a?c",
+            "GET /ab ",
+        ),
+        (
+            "x.example/(.*) to web",
             "rewrite-target=https://y.example/$1",
             "/a?c",
-            "302|Location: https://y.example/a?c\r",
+            "302 and Location: https://y.example/a?c\r",
         ),
-        ("x.example/a>web", "rewrite-target=/", "/a/b", "GET / "),
+        ("x.example/a to web", "rewrite-target=/", "/a/b", "GET / "),
         (ROOT, "rewrite-target=/", "/a/b", "GET /a/b "),
         (
-            "x.example/v>web x.example/v[0-9]+$>next",
+            "x.example/v to web, x.example/v[0-9]+$ to next",
             "use-regex=true",
             "/v12",
-            "from a/next|GET /v12 ",
+            "from a/next and GET /v12 ",
         ),
         (
-            "x.example/v>web x.example/v[0-9]+$>next",
+            "x.example/v to web, x.example/v[0-9]+$ to next",
             "use-regex=true",
             "/v1a",
             "from a/web",
         ),
-        ("x.example/v[0-9]+>web", "use-regex=false", "/v1", "404"),
+        ("x.example/v[0-9]+ to web", "use-regex=false", "/v1", "404"),
         (
             ROOT,
             "upstream-vhost=inner.example",
             "/",
-            "\nhost=inner.example|x-forwarded-host=x.example",
+            "\nhost=inner.example and x-forwarded-host=x.example",
         ),
     ] {
         assert_eq!(cluster.ingress("a/i", rules, annotations), "");
@@ -112,14 +117,18 @@ async fn requests_are_redirected_and_rewritten() {
     }
 
     expect(
-        &cluster.ingress("a/i", "x.example/a(?!b)>web x.example/>web tls", "use-regex=true"),
+        &cluster.ingress(
+            "a/i",
+            "x.example/a(?!b) to web, x.example/ to web with tls",
+            "use-regex=true",
+        ),
         "InvalidPath",
         "",
     );
 
     for (path, wanted) in [
         ("/ac", "503"),
-        ("/b", "200|x-forwarded-proto=https|x-forwarded-port=443"),
+        ("/b", "200 and x-forwarded-proto=https and x-forwarded-port=443"),
     ] {
         expect(&cluster.get_secure("x.example", None, path).await, wanted, path);
     }
@@ -141,11 +150,14 @@ async fn bodies_are_limited_however_they_are_sent() {
         );
 
         for (framing, end) in [
-            (format!("Content-Length: {size}||"), ""),
-            (format!("Transfer-Encoding: chunked||{size:x}|"), "\r\n0\r\n\r\n"),
+            (format!("Content-Length: {size}\r\n\r\n"), ""),
+            (
+                format!("Transfer-Encoding: chunked\r\n\r\n{size:x}\r\n"),
+                "\r\n0\r\n\r\n",
+            ),
         ] {
             let mut stream = cluster.connect(1, 0).await;
-            let request = message(&format!("PUT /|{framing}")) + &"a".repeat(size) + end;
+            let request = message(&format!("PUT /\r\n{framing}")) + &"a".repeat(size) + end;
 
             stream
                 .write_all(request.as_bytes())
@@ -170,15 +182,15 @@ async fn backends_and_uploads_have_the_time_of_the_annotations() {
 
     cluster.ingress(
         "a/read",
-        "x.example/never>web x.example/pause>pausing",
+        "x.example/never to web, x.example/pause to pausing",
         "proxy-read-timeout=1",
     );
 
-    cluster.ingress("a/send", "x.example/send>web", "proxy-send-timeout=1s");
+    cluster.ingress("a/send", "x.example/send to web", "proxy-send-timeout=1s");
 
     cluster.ingress(
         "a/connect",
-        "x.example/connect>silent",
+        "x.example/connect to silent",
         "proxy-connect-timeout=1; backend-protocol=HTTPS; proxy-read-timeout=14",
     );
 
@@ -195,7 +207,7 @@ async fn backends_and_uploads_have_the_time_of_the_annotations() {
 
     tokio::join!(
         cluster.check(&[("/never", "504")]),
-        cluster.check(&[("PUT /send|Content-Length: 9||part", "504")]),
+        cluster.check(&[("PUT /send\r\nContent-Length: 9\r\n\r\npart", "504")]),
         cluster.check(&[("/connect", "502")]),
         cluster.check(&[("/pause", "HTTP/1.1")]),
         pause,
@@ -209,17 +221,17 @@ async fn backends_are_reached_with_their_protocol_and_verified_on_request() {
     let verified = "HTTPS; proxy-ssl-verify=on; proxy-ssl-secret=a/tls; proxy-ssl-name=backend.example";
 
     for (service, annotations, wanted) in [
-        ("web", "GRPC", "200|GET http://x.example/ HTTP/2.0"),
-        ("secure", "GRPCS", "200|GET https://x.example/ HTTP/2.0"),
+        ("web", "GRPC", "200 and GET http://x.example/ HTTP/2.0"),
+        ("secure", "GRPCS", "200 and GET https://x.example/ HTTP/2.0"),
         ("secure", "HTTP", "502"),
         ("web", "HTTPS", "502"),
         (
             "secure",
             &format!("{verified}; proxy-ssl-server-name=on"),
-            "200|sni=backend.example certified=true",
+            "200 and sni=backend.example certified=true",
         ),
-        ("secure", "https", "200|sni=none certified=false"),
-        ("secure", verified, "200|sni=none"),
+        ("secure", "https", "200 and sni=none certified=false"),
+        ("secure", verified, "200 and sni=none"),
         (
             "secure",
             &format!("{verified}; proxy-ssl-name=other.example"),
@@ -230,7 +242,7 @@ async fn backends_are_reached_with_their_protocol_and_verified_on_request() {
         assert_eq!(
             cluster.ingress(
                 "a/i",
-                &format!("x.example/>{service}"),
+                &format!("x.example/ to {service}"),
                 &format!("backend-protocol={annotations}")
             ),
             ""
@@ -243,12 +255,12 @@ async fn backends_are_reached_with_their_protocol_and_verified_on_request() {
 #[tokio::test]
 async fn tls_is_passed_through_for_allowed_clients_and_own_hosts() {
     let mut cluster = IngressFixture::start().await;
-    cluster.ingress("b/i", "y.example/>web", "");
+    cluster.ingress("b/i", "y.example/ to web", "");
 
     assert_eq!(
         cluster.ingress(
             "a/i",
-            "x.example/>secure",
+            "x.example/ to secure",
             "ssl-passthrough=true; denylist-source-range=127.0.0.2"
         ),
         ""
@@ -260,7 +272,7 @@ async fn tls_is_passed_through_for_allowed_clients_and_own_hosts() {
 
     expect(
         &response,
-        "200|sni=x.example certified=true|lacks x-forwarded",
+        "200 and sni=x.example certified=true and lacks x-forwarded",
         "",
     );
 
@@ -272,7 +284,7 @@ async fn tls_is_passed_through_for_allowed_clients_and_own_hosts() {
 
     cluster.check(&[("/", "308")]).await;
 
-    for rules in ["y.example/>secure", "*.example/>secure", "/>secure"] {
+    for rules in ["y.example/ to secure", "*.example/ to secure", "/ to secure"] {
         expect(
             &cluster.ingress("a/i", rules, "ssl-passthrough=true"),
             "answers 503",
@@ -281,7 +293,7 @@ async fn tls_is_passed_through_for_allowed_clients_and_own_hosts() {
 
         expect(
             &cluster.get_secure("y.example", None, "y.example/").await,
-            "HTTP/1.1|lacks a/secure",
+            "HTTP/1.1 and lacks a/secure",
             rules,
         );
     }
@@ -290,14 +302,16 @@ async fn tls_is_passed_through_for_allowed_clients_and_own_hosts() {
 #[tokio::test]
 async fn only_listed_origins_are_granted() {
     let mut cluster = IngressFixture::start().await;
-    let preflight = |origin: &str| format!("OPTIONS /|Origin: {origin}|Access-Control-Request-Method: PUT");
+    let preflight =
+        |origin: &str| format!("OPTIONS /\r\nOrigin: {origin}\r\nAccess-Control-Request-Method: PUT");
     cluster.ingress("a/i", ROOT, "enable-cors=true; auth-url=http://web.a.svc/auth");
-    let granted = "204|Allow-Origin: *\r|Credentials: true|Max-Age: 1728000|Methods: GET, PUT";
+    let granted =
+        "204 and Allow-Origin: *\r and Credentials: true and Max-Age: 1728000 and Methods: GET, PUT";
 
     cluster
         .check(&[
             (&preflight("https://a.test"), granted),
-            ("/", "401|Allow-Origin: *"),
+            ("/", "401 and Allow-Origin: *"),
             ("OPTIONS /", "401"),
         ])
         .await;
@@ -306,14 +320,14 @@ async fn only_listed_origins_are_granted() {
         cors-allow-headers=A,B; cors-expose-headers=C; cors-allow-credentials=false; cors-max-age=7";
 
     assert_eq!(cluster.ingress("a/i", ROOT, annotations), "");
-    let granted = "204|Origin: https://a.test\r|Methods: PUT\r|Allow-Headers: A, B\r|Expose-Headers: C\r|Age: 7\r|lacks Credentials";
+    let granted = "204 and Origin: https://a.test\r and Methods: PUT\r and Allow-Headers: A, B\r and Expose-Headers: C\r and Age: 7\r and lacks Credentials";
 
     cluster
         .check(&[
             (&preflight("https://a.test"), granted),
             (
-                "/|Origin: https://c.b.test",
-                "200|Origin: https://c.b.test\r|Vary: Origin",
+                "/\r\nOrigin: https://c.b.test",
+                "200 and Origin: https://c.b.test\r and Vary: Origin",
             ),
         ])
         .await;
@@ -328,7 +342,7 @@ async fn only_listed_origins_are_granted() {
         cluster
             .check(&[
                 (&preflight(origin), "lacks Access-Control"),
-                (&format!("/|Origin: {origin}"), "200|lacks Access-Control"),
+                (&format!("/\r\nOrigin: {origin}"), "200 and lacks Access-Control"),
             ])
             .await;
     }
@@ -340,7 +354,7 @@ async fn only_listed_origins_are_granted() {
     );
 
     cluster
-        .check(&[("/|Origin: https://c.test", "lacks Origin: *")])
+        .check(&[("/\r\nOrigin: https://c.test", "lacks Origin: *")])
         .await;
 }
 
@@ -372,7 +386,7 @@ async fn a_cookie_keeps_a_client_at_its_endpoint() {
 
         expect(
             &response,
-            "Set-Cookie: INGRESSCOOKIE=|; Path=/; Max-Age=5; HttpOnly\r",
+            "Set-Cookie: INGRESSCOOKIE= and ; Path=/; Max-Age=5; HttpOnly\r",
             "",
         );
 
@@ -387,21 +401,29 @@ async fn a_cookie_keeps_a_client_at_its_endpoint() {
                 .to_owned()
         };
 
-        cookies.insert(word("from "), format!("/|Cookie: a=b; {}", word("Set-Cookie: ")));
+        cookies.insert(
+            word("from "),
+            format!("/\r\nCookie: a=b; {}", word("Set-Cookie: ")),
+        );
     }
 
     assert_eq!(cookies.len(), 3);
 
     for (name, request) in &cookies {
         cluster
-            .check(&[(request.as_str(), format!("from {name}|lacks Set-Cookie").as_str()); 5])
+            .check(
+                &[(
+                    request.as_str(),
+                    format!("from {name} and lacks Set-Cookie").as_str(),
+                ); 5],
+            )
             .await;
     }
 
     cluster.ingress("a/canary", "", "");
 
     cluster
-        .check(&[(&cookies["a/next"], "200|lacks from a/next|Set-Cookie")])
+        .check(&[(&cookies["a/next"], "200 and lacks from a/next and Set-Cookie")])
         .await;
 
     let options = [
@@ -425,7 +447,7 @@ async fn a_cookie_keeps_a_client_at_its_endpoint() {
     cluster
         .check(&[(
             "/",
-            "Set-Cookie: route=|; Path=/a; Max-Age=9; Domain=x.example; SameSite=Lax; Secure; HttpOnly",
+            "Set-Cookie: route= and ; Path=/a; Max-Age=9; Domain=x.example; SameSite=Lax; Secure; HttpOnly",
         )])
         .await;
 }
@@ -440,20 +462,20 @@ async fn a_canary_gets_its_share_behind_the_protection_of_the_main_ingress() {
     for (annotations, request, count) in [
         ("weight=25", "/", 5),
         ("weight=250; canary-weight-total=1000", "/", 5),
-        ("by-header=Try", "/|Try: always", 20),
-        ("by-header=Try; canary-weight=100", "/|Try: never", 0),
-        ("by-header=Try; canary-by-header-value=a", "/|Try: a", 20),
-        ("by-header=Try; canary-by-header-value=a", "/|Try: always", 0),
-        ("by-header=Try; canary-by-header-pattern=^a+$", "/|Try: aa", 20),
-        ("by-header=Try; canary-by-header-pattern=^a+$", "/|Try: ab", 0),
-        ("by-cookie=try", "/|Cookie: try=always", 20),
-        ("by-cookie=try", "/|Cookie: retry=always", 0),
+        ("by-header=Try", "/\r\nTry: always", 20),
+        ("by-header=Try; canary-weight=100", "/\r\nTry: never", 0),
+        ("by-header=Try; canary-by-header-value=a", "/\r\nTry: a", 20),
+        ("by-header=Try; canary-by-header-value=a", "/\r\nTry: always", 0),
+        ("by-header=Try; canary-by-header-pattern=^a+$", "/\r\nTry: aa", 20),
+        ("by-header=Try; canary-by-header-pattern=^a+$", "/\r\nTry: ab", 0),
+        ("by-cookie=try", "/\r\nCookie: try=always", 20),
+        ("by-cookie=try", "/\r\nCookie: retry=always", 0),
         ("weight=100; denylist-source-range=127.0.0.2", "/", 20),
         ("weight=100; denylist-source-range=127.0.0.1", "/", 0),
     ] {
         cluster.ingress(
             "a/canary",
-            "x.example/>next",
+            "x.example/ to next",
             &format!("canary=true; canary-{annotations}"),
         );
 
@@ -489,7 +511,7 @@ async fn external_names_need_the_setting_and_never_lead_to_the_node() {
         (IngressFixture::start().await, ["503", "500"]),
         (
             IngressFixture::reaching(|address| address.is_loopback()).await,
-            ["200|from outside", "200"],
+            ["200 and from outside", "200"],
         ),
     ] {
         let port = cluster.backend("outside").await.port();
@@ -503,7 +525,7 @@ async fn external_names_need_the_setting_and_never_lead_to_the_node() {
         cluster.apply(&external("127.0.0.1", port));
 
         expect(
-            &cluster.ingress("a/i", "x.example/>outside", ""),
+            &cluster.ingress("a/i", "x.example/ to outside", ""),
             "ingress-external-names=true",
             "",
         );
@@ -513,21 +535,21 @@ async fn external_names_need_the_setting_and_never_lead_to_the_node() {
 
         cluster.ingress(
             "a/j",
-            "y.example/>web",
+            "y.example/ to web",
             &format!("auth-url=http://127.0.0.1:{port}/auth"),
         );
 
         cluster.ingress(
             "a/k",
-            "z.example/>web",
+            "z.example/ to web",
             &format!("auth-url=https://127.0.0.1:{secure}/auth"),
         );
 
         cluster
             .check(&[
                 ("/", statuses[0]),
-                ("y.example/|Verdict: 200", statuses[1]),
-                ("z.example/|Verdict: 200", "500"),
+                ("y.example/\r\nVerdict: 200", statuses[1]),
+                ("z.example/\r\nVerdict: 200", "500"),
             ])
             .await;
 
@@ -546,19 +568,19 @@ async fn the_patterns_of_an_ingress_are_limited_by_their_size_and_not_by_their_n
     let mut cluster = IngressFixture::start().await;
 
     let rules: String = (0..300)
-        .map(|number| format!("x.example/{number}$>web "))
+        .map(|number| format!("x.example/{number}$ to web, "))
         .collect();
 
     assert_eq!(cluster.ingress("a/i", &rules, "use-regex=true"), "");
     cluster.check(&[("/299", "200")]).await;
 
     let rules: String = (0..200)
-        .map(|number| format!("x.example/{number}$|a{{1000}}{{60}}>web "))
+        .map(|number| format!("x.example/{number}$|a{{1000}}{{60}} to web, "))
         .collect();
 
     expect(
         &cluster.ingress("a/i", &rules, "use-regex=true"),
-        "InvalidPath|64 MiB",
+        "InvalidPath and 64 MiB",
         "",
     );
 
