@@ -5,130 +5,414 @@ use crate::net::{FAMILIES, Net};
 use crate::proxiers::{ProxierFixture, TestedProxier};
 use crate::request::{Flow, request};
 
-/// `(service, from, to, answer)`.
+/// A Service, a request and its outcome.
 ///
-/// - service: the letters of its backends (`a` and `b` are pods on this node, `c` is a pod on another node, `n` is a
-///   program on the node itself, `-` means no backends), then its policies
-/// - from: the sender: `client` is outside the cluster, `node` is the node itself, a letter is a pod
-/// - to: the destination: `cluster`, `external` and `balancer` are addresses of the Service; `nodeport` is the node
-///   port at the node's address, and `bridge` the node port at the node's address in the pod network; `:81` is a port
-///   that the Service does not have, and `:8080` one that programs on the node listen on
-/// - answer: the letters of all backends that have to reply, `one` if it is always the same one, `refused`, or
-///   `silence`; then whether the backends see the address of the sender (`kept`) or another one (`node`)
-const CASES: &[(&str, &str, &str, &str)] = &[
+/// `a` and `b` are pods on this node, `c` is a pod on another node, and `client` is outside the cluster. `cluster`,
+/// `external` and `balancer` are addresses of the Service; `nodeport` is the node port at the node's address, and
+/// `bridge` the node port at the node's address in the pod network. The Service does not have the port 81, and programs
+/// on the node listen on 8080.
+const CASES: &[(&str, &str, &str)] = &[
     // Cluster IPs. The source address of senders that are not pods is rewritten, so that replies return through the
     // node.
-    ("ab", "client", "cluster", "ab node"),
-    ("ab", "node", "cluster", "ab"),
-    ("ab", "a", "cluster", "ab"),
-    ("abc", "client", "cluster", "abc node"),
-    ("abc", "b", "cluster", "abc"),
-    ("b", "a", "cluster", "b kept"),
-    ("c", "a", "cluster", "c kept"),
-    ("ab", "c", "cluster", "ab kept"),
+    (
+        "backends a, b",
+        "from client to cluster",
+        "replies from a, b; source rewritten",
+    ),
+    ("backends a, b", "from node to cluster", "replies from a, b"),
+    ("backends a, b", "from a to cluster", "replies from a, b"),
+    (
+        "backends a, b, c",
+        "from client to cluster",
+        "replies from a, b, c; source rewritten",
+    ),
+    ("backends a, b, c", "from b to cluster", "replies from a, b, c"),
+    ("backends b", "from a to cluster", "replies from b; source kept"),
+    ("backends c", "from a to cluster", "replies from c; source kept"),
+    (
+        "backends a, b",
+        "from c to cluster",
+        "replies from a, b; source kept",
+    ),
     // A pod that is selected as the backend of its own connection.
-    ("a", "a", "cluster", "a node"),
-    ("a", "a", "nodeport", "a node"),
-    ("a", "a", "external", "a node"),
+    (
+        "backends a",
+        "from a to cluster",
+        "replies from a; source rewritten",
+    ),
+    (
+        "backends a",
+        "from a to nodeport",
+        "replies from a; source rewritten",
+    ),
+    (
+        "backends a",
+        "from a to external",
+        "replies from a; source rewritten",
+    ),
     // Node ports, at every address of the node.
-    ("ab", "client", "nodeport", "ab node"),
-    ("abc", "client", "nodeport", "abc node"),
-    ("ab", "node", "nodeport", "ab"),
-    ("ab", "a", "nodeport", "ab node"),
-    ("ab", "a", "bridge", "ab node"),
-    ("ab", "c", "nodeport", "ab node"),
+    (
+        "backends a, b",
+        "from client to nodeport",
+        "replies from a, b; source rewritten",
+    ),
+    (
+        "backends a, b, c",
+        "from client to nodeport",
+        "replies from a, b, c; source rewritten",
+    ),
+    ("backends a, b", "from node to nodeport", "replies from a, b"),
+    (
+        "backends a, b",
+        "from a to nodeport",
+        "replies from a, b; source rewritten",
+    ),
+    (
+        "backends a, b",
+        "from a to bridge",
+        "replies from a, b; source rewritten",
+    ),
+    (
+        "backends a, b",
+        "from c to nodeport",
+        "replies from a, b; source rewritten",
+    ),
     // External addresses and those of load balancers.
-    ("abc", "client", "external", "abc node"),
-    ("abc", "a", "external", "abc node"),
-    ("abc", "node", "external", "abc"),
-    ("abc", "client", "balancer", "abc node"),
-    ("ab client-only", "client", "balancer", "ab node"),
-    ("ab client-only", "a", "balancer", "silence"),
-    ("ab client-only", "a", "external", "ab node"),
-    ("ab a-only", "client", "balancer", "silence"),
-    ("ab a-only", "client", "nodeport", "ab node"),
+    (
+        "backends a, b, c",
+        "from client to external",
+        "replies from a, b, c; source rewritten",
+    ),
+    (
+        "backends a, b, c",
+        "from a to external",
+        "replies from a, b, c; source rewritten",
+    ),
+    (
+        "backends a, b, c",
+        "from node to external",
+        "replies from a, b, c",
+    ),
+    (
+        "backends a, b, c",
+        "from client to balancer",
+        "replies from a, b, c; source rewritten",
+    ),
+    (
+        "backends a, b with client-only",
+        "from client to balancer",
+        "replies from a, b; source rewritten",
+    ),
+    ("backends a, b with client-only", "from a to balancer", "silence"),
+    (
+        "backends a, b with client-only",
+        "from a to external",
+        "replies from a, b; source rewritten",
+    ),
+    ("backends a, b with a-only", "from client to balancer", "silence"),
+    (
+        "backends a, b with a-only",
+        "from client to nodeport",
+        "replies from a, b; source rewritten",
+    ),
     // A load balancer at the addresses of nodes, whose other ports keep working.
-    ("abc hosted", "client", "hosted", "abc node"),
-    ("abc hosted", "node", "hosted", "abc"),
-    ("abc hosted", "client", "node", "n kept"),
-    ("a hosted", "a", "hosted", "a node"),
-    ("abc hosted external-local", "client", "hosted", "ab kept"),
-    ("c hosted external-local", "client", "hosted", "silence"),
-    ("ab hosted a-only", "client", "hosted", "silence"),
-    ("- hosted", "client", "hosted", "refused"),
+    (
+        "backends a, b, c with hosted",
+        "from client to hosted",
+        "replies from a, b, c; source rewritten",
+    ),
+    (
+        "backends a, b, c with hosted",
+        "from node to hosted",
+        "replies from a, b, c",
+    ),
+    (
+        "backends a, b, c with hosted",
+        "from client to node",
+        "replies from node; source kept",
+    ),
+    (
+        "backends a with hosted",
+        "from a to hosted",
+        "replies from a; source rewritten",
+    ),
+    (
+        "backends a, b, c with hosted external-local",
+        "from client to hosted",
+        "replies from a, b; source kept",
+    ),
+    (
+        "backends c with hosted external-local",
+        "from client to hosted",
+        "silence",
+    ),
+    (
+        "backends a, b with hosted a-only",
+        "from client to hosted",
+        "silence",
+    ),
+    ("no backends with hosted", "from client to hosted", "refused"),
     // An external IP that is the address of this host or of another one takes only the Service's port.
-    ("ab own-ip", "client", "hosted", "ab node"),
-    ("ab own-ip", "client", "node", "n kept"),
-    ("- own-ip", "client", "node", "n kept"),
-    ("ab neighbour-ip", "node", "c", "c"),
-    ("ab neighbour-ip", "a", "c", "c kept"),
+    (
+        "backends a, b with own-ip",
+        "from client to hosted",
+        "replies from a, b; source rewritten",
+    ),
+    (
+        "backends a, b with own-ip",
+        "from client to node",
+        "replies from node; source kept",
+    ),
+    (
+        "no backends with own-ip",
+        "from client to node",
+        "replies from node; source kept",
+    ),
+    (
+        "backends a, b with neighbour-ip",
+        "from node to c",
+        "replies from c",
+    ),
+    (
+        "backends a, b with neighbour-ip",
+        "from a to c",
+        "replies from c; source kept",
+    ),
     // So does an address that another controller has written into the status.
-    ("ab own-status", "client", "hosted", "ab node"),
-    ("ab own-status", "client", "node", "n kept"),
-    ("ab own-status", "client", "nodeport", "ab node"),
-    ("ab client-status", "client", "nodeport", "ab node"),
+    (
+        "backends a, b with own-status",
+        "from client to hosted",
+        "replies from a, b; source rewritten",
+    ),
+    (
+        "backends a, b with own-status",
+        "from client to node",
+        "replies from node; source kept",
+    ),
+    (
+        "backends a, b with own-status",
+        "from client to nodeport",
+        "replies from a, b; source rewritten",
+    ),
+    (
+        "backends a, b with client-status",
+        "from client to nodeport",
+        "replies from a, b; source rewritten",
+    ),
     // An address of the pool.
-    ("abc announced", "client", "balancer", "abc node"),
-    ("abc announced external-local", "client", "balancer", "ab kept"),
-    ("c announced external-local", "a", "balancer", "c kept"),
-    ("ab announced a-only", "client", "balancer", "silence"),
-    ("ab announced node-only", "node", "balancer", "ab"),
+    (
+        "backends a, b, c with announced",
+        "from client to balancer",
+        "replies from a, b, c; source rewritten",
+    ),
+    (
+        "backends a, b, c with announced external-local",
+        "from client to balancer",
+        "replies from a, b; source kept",
+    ),
+    (
+        "backends c with announced external-local",
+        "from a to balancer",
+        "replies from c; source kept",
+    ),
+    (
+        "backends a, b with announced a-only",
+        "from client to balancer",
+        "silence",
+    ),
+    (
+        "backends a, b with announced node-only",
+        "from node to balancer",
+        "replies from a, b",
+    ),
     // The ingress proxy of the node sees its clients.
-    ("- ingress hosted", "client", "hosted", "n kept"),
-    ("- ingress hosted", "client", "balancer", "n kept"),
+    (
+        "no backends with ingress hosted",
+        "from client to hosted",
+        "replies from node; source kept",
+    ),
+    (
+        "no backends with ingress hosted",
+        "from client to balancer",
+        "replies from node; source kept",
+    ),
     // `trafficDistribution`: `a` has a hint for this node, and `a` and `b` for its zone.
-    ("abc same-node same-zone", "client", "cluster", "a"),
-    ("bc same-node same-zone", "client", "nodeport", "b"),
-    ("c same-zone", "a", "cluster", "c"),
+    (
+        "backends a, b, c with same-node same-zone",
+        "from client to cluster",
+        "replies from a",
+    ),
+    (
+        "backends b, c with same-node same-zone",
+        "from client to nodeport",
+        "replies from b",
+    ),
+    ("backends c with same-zone", "from a to cluster", "replies from c"),
     // Without backends, the connection is refused immediately.
-    ("-", "client", "cluster", "refused"),
-    ("-", "node", "cluster", "refused"),
-    ("-", "a", "cluster", "refused"),
-    ("-", "client", "nodeport", "refused"),
-    ("-", "client", "external", "refused"),
-    ("ab", "client", "cluster:81", "refused"),
-    ("ab", "a", "cluster:81", "refused"),
-    ("ab", "node", "cluster:81", "refused"),
-    ("ab", "client", "cluster:8080", "refused"),
-    ("ab", "node", "cluster:8080", "refused"),
+    ("no backends", "from client to cluster", "refused"),
+    ("no backends", "from node to cluster", "refused"),
+    ("no backends", "from a to cluster", "refused"),
+    ("no backends", "from client to nodeport", "refused"),
+    ("no backends", "from client to external", "refused"),
+    ("backends a, b", "from client to cluster:81", "refused"),
+    ("backends a, b", "from a to cluster:81", "refused"),
+    ("backends a, b", "from node to cluster:81", "refused"),
+    ("backends a, b", "from client to cluster:8080", "refused"),
+    ("backends a, b", "from node to cluster:8080", "refused"),
     // A backend on the node itself, like the API server and the DNS resolver.
-    ("n", "client", "cluster", "n"),
-    ("n", "a", "cluster", "n kept"),
-    ("n", "node", "cluster", "n"),
-    ("an", "client", "nodeport", "an"),
-    ("an", "node", "nodeport", "an"),
+    ("backends node", "from client to cluster", "replies from node"),
+    (
+        "backends node",
+        "from a to cluster",
+        "replies from node; source kept",
+    ),
+    ("backends node", "from node to cluster", "replies from node"),
+    (
+        "backends a, node",
+        "from client to nodeport",
+        "replies from a, node",
+    ),
+    (
+        "backends a, node",
+        "from node to nodeport",
+        "replies from a, node",
+    ),
     // Affinity.
-    ("ab affinity", "client", "cluster", "one"),
-    ("ab affinity", "client", "nodeport", "one"),
-    ("ab affinity", "a", "cluster", "one"),
+    (
+        "backends a, b with affinity",
+        "from client to cluster",
+        "always the same backend",
+    ),
+    (
+        "backends a, b with affinity",
+        "from client to nodeport",
+        "always the same backend",
+    ),
+    (
+        "backends a, b with affinity",
+        "from a to cluster",
+        "always the same backend",
+    ),
     // `externalTrafficPolicy: Local`: connections from outside use only backends on this node and keep their source
     // address. Clients inside the cluster use all backends.
-    ("abc external-local", "client", "nodeport", "ab kept"),
-    ("abc external-local", "client", "external", "ab kept"),
-    ("abc external-local", "client", "cluster", "abc node"),
-    ("abc external-local", "node", "nodeport", "abc"),
-    ("c external-local", "client", "nodeport", "silence"),
-    ("c external-local", "client", "external", "silence"),
-    ("c external-local", "a", "external", "c"),
-    ("c external-local", "node", "nodeport", "c"),
-    ("ab external-local", "a", "cluster:30080", "refused"),
+    (
+        "backends a, b, c with external-local",
+        "from client to nodeport",
+        "replies from a, b; source kept",
+    ),
+    (
+        "backends a, b, c with external-local",
+        "from client to external",
+        "replies from a, b; source kept",
+    ),
+    (
+        "backends a, b, c with external-local",
+        "from client to cluster",
+        "replies from a, b, c; source rewritten",
+    ),
+    (
+        "backends a, b, c with external-local",
+        "from node to nodeport",
+        "replies from a, b, c",
+    ),
+    (
+        "backends c with external-local",
+        "from client to nodeport",
+        "silence",
+    ),
+    (
+        "backends c with external-local",
+        "from client to external",
+        "silence",
+    ),
+    (
+        "backends c with external-local",
+        "from a to external",
+        "replies from c",
+    ),
+    (
+        "backends c with external-local",
+        "from node to nodeport",
+        "replies from c",
+    ),
+    (
+        "backends a, b with external-local",
+        "from a to cluster:30080",
+        "refused",
+    ),
     // A pod of another node, at the node port on the device through which its packets arrive.
-    ("ac external-local", "c", "facing-c", "a kept"),
-    ("c external-local", "c", "facing-c", "c node"),
+    (
+        "backends a, c with external-local",
+        "from c to facing-c",
+        "replies from a; source kept",
+    ),
+    (
+        "backends c with external-local",
+        "from c to facing-c",
+        "replies from c; source rewritten",
+    ),
     // `internalTrafficPolicy: Local`: connections to the cluster IP use only backends on this node.
-    ("abc internal-local", "b", "cluster", "ab"),
-    ("abc internal-local", "client", "nodeport", "abc node"),
-    ("c internal-local", "a", "cluster", "silence"),
-    ("c internal-local", "node", "cluster", "silence"),
+    (
+        "backends a, b, c with internal-local",
+        "from b to cluster",
+        "replies from a, b",
+    ),
+    (
+        "backends a, b, c with internal-local",
+        "from client to nodeport",
+        "replies from a, b, c; source rewritten",
+    ),
+    ("backends c with internal-local", "from a to cluster", "silence"),
+    (
+        "backends c with internal-local",
+        "from node to cluster",
+        "silence",
+    ),
 ];
+
+/// Returns backends like `a, node` as the letters with which they reply.
+fn letters(backends: &str) -> String {
+    backends.replace("node", "n").replace(", ", "")
+}
+
+/// Returns the Service of a row as the fixture takes it.
+fn service_words(service: &str) -> String {
+    let (backends, policies) = service.split_once(" with ").unwrap_or((service, ""));
+    let backends = backends
+        .strip_prefix("backends ")
+        .map_or_else(|| "-".to_owned(), letters);
+    format!("{backends} {policies}").trim_end().to_owned()
+}
+
+/// Returns the outcome of a row as [`request`] reports it.
+fn reported(outcome: &str) -> String {
+    let (replies, source) = outcome.split_once("; ").unwrap_or((outcome, ""));
+
+    let replies = match replies.strip_prefix("replies from ") {
+        Some(backends) => letters(backends),
+        None => replies.replace("always the same backend", "one"),
+    };
+
+    match source {
+        "" => replies,
+        "source kept" => format!("{replies} kept"),
+        "source rewritten" => format!("{replies} node"),
+        other => panic!("unknown outcome: {other}"),
+    }
+}
 
 /// Tests every row and returns the differences.
 pub fn run<P: TestedProxier>(net: &Net, proxied: &mut ProxierFixture<'_, P>) -> Vec<String> {
     let mut wrong = Vec::new();
 
-    for &(service, from, to, answer) in CASES {
-        proxied.set(service);
-        wrong.extend(differences(net, service, (from, to), [answer; 2]));
+    for &(service, route, outcome) in CASES {
+        let route = route
+            .trim_start_matches("from ")
+            .split_once(" to ")
+            .expect("a sender and a destination");
+        let answer = reported(outcome);
+        proxied.set(&service_words(service));
+        wrong.extend(differences(net, service, route, [answer.as_str(); 2]));
     }
 
     wrong

@@ -25,7 +25,8 @@ pub fn id() -> ServiceId {
     }
 }
 
-/// Returns the Service and the EndpointSlice that `words` describe; see `cases` for the notation.
+/// Returns the Service and the EndpointSlice that `words` describe: the letters of the backends (`n` for the node, `-`
+/// for none), then the policies.
 pub fn objects(net: &Net, words: &str) -> (Service, SliceEndpoints) {
     let (letters, policies) = words.split_once(' ').unwrap_or((words, ""));
     let has = |policy: &str| policies.split(' ').any(|word| word == policy);
