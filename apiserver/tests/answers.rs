@@ -1,8 +1,8 @@
 //! Tables of requests and expected answers for behaviour that involves the whole
 //! server. Each table runs against a new in-memory server.
 //!
-//! A step is `METHOD PATH BODY | CODE PLACE=VALUE ...`. BODY may be left out. A PLACE is a JSON pointer into the answer,
-//! VALUE its JSON, or `-` for what must be absent. A path with the prefix `NAME@` is requested as that user.
+//! A step reads like `GET /api/v1/nodes/n answers 200 where /kind is "Node" and /spec/taints is absent`. The administrator
+//! sends the request, unless the step starts like `as ada GET`.
 
 use access::tokens::ServiceAccountSigner;
 use access::{UserInfo, groups, users};
@@ -25,16 +25,22 @@ struct ExpectedAnswer<'a> {
 
 impl<'a> ExpectedAnswer<'a> {
     fn parse(line: &'a str) -> Self {
-        let (request, answer) = line.split_once(" | ").expect("a request and an answer");
+        let (request, answer) = line.split_once(" answers ").expect("a request and an answer");
+
+        let (user, request) = match request.strip_prefix("as ") {
+            Some(rest) => rest.split_once(' ').expect("a user and a request"),
+            None => (users::ADMIN, request),
+        };
+
         let mut words = request.trim().splitn(3, ' ');
         let method = words.next().expect("a method");
         let path = words.next().expect("a path");
-        let (user, path) = path.split_once('@').unwrap_or((users::ADMIN, path));
-        let mut answer = answer.split_whitespace();
-        let code = answer.next().expect("a code").parse().expect("a number");
+        let (code, places) = answer.split_once(" where ").unwrap_or((answer, ""));
+        let code = code.parse().expect("a status code");
 
-        let places = answer
-            .map(|place| place.split_once('=').expect("PLACE=VALUE"))
+        let places = places
+            .split_terminator(" and ")
+            .map(|place| place.split_once(" is ").expect("a JSON pointer and a value"))
             .collect();
 
         Self {
@@ -109,7 +115,7 @@ fn check(steps: &str) {
             for (place, wanted) in &step.places {
                 let got = body
                     .pointer(place)
-                    .map_or_else(|| "-".to_owned(), Value::to_string);
+                    .map_or_else(|| "absent".to_owned(), Value::to_string);
 
                 assert_eq!(got, *wanted, "{line}\n{place} in {body}");
             }
@@ -124,9 +130,9 @@ fn check(steps: &str) {
 fn an_empty_list_is_read_back_as_null() {
     check(
         r#"
-        POST /apis/rbac.authorization.k8s.io/v1/namespaces/default/roles {"metadata":{"name":"r"},"rules":[]} | 201 /rules=null
-        POST /apis/rbac.authorization.k8s.io/v1/namespaces/default/roles?dryRun=All {"metadata":{"name":"d"},"rules":[]} | 201 /rules=null
-        GET /apis/rbac.authorization.k8s.io/v1/namespaces/default/roles/r | 200 /rules=null
+        POST /apis/rbac.authorization.k8s.io/v1/namespaces/default/roles {"metadata":{"name":"r"},"rules":[]} answers 201 where /rules is null
+        POST /apis/rbac.authorization.k8s.io/v1/namespaces/default/roles?dryRun=All {"metadata":{"name":"d"},"rules":[]} answers 201 where /rules is null
+        GET /apis/rbac.authorization.k8s.io/v1/namespaces/default/roles/r answers 200 where /rules is null
         "#,
     );
 }
@@ -136,10 +142,10 @@ fn an_empty_list_is_read_back_as_null() {
 fn reviews_and_token_requests_name_the_requester() {
     check(
         r#"
-        POST /apis/authentication.k8s.io/v1/tokenreviews {"spec":{"token":"x"}} | 201 /metadata/managedFields/0/manager="table"
-        POST /apis/authorization.k8s.io/v1/selfsubjectrulesreviews {"spec":{"namespace":"default"}} | 201 /metadata/managedFields=- /spec={}
-        POST /api/v1/namespaces/default/serviceaccounts {"metadata":{"name":"a"}} | 201
-        POST /api/v1/namespaces/default/serviceaccounts/a/token?dryRun=All {} | 201 /metadata/managedFields/0/subresource="token" /metadata/managedFields/0/fieldsV1={"f:spec":{"f:expirationSeconds":{}}}
+        POST /apis/authentication.k8s.io/v1/tokenreviews {"spec":{"token":"x"}} answers 201 where /metadata/managedFields/0/manager is "table"
+        POST /apis/authorization.k8s.io/v1/selfsubjectrulesreviews {"spec":{"namespace":"default"}} answers 201 where /metadata/managedFields is absent and /spec is {}
+        POST /api/v1/namespaces/default/serviceaccounts {"metadata":{"name":"a"}} answers 201
+        POST /api/v1/namespaces/default/serviceaccounts/a/token?dryRun=All {} answers 201 where /metadata/managedFields/0/subresource is "token" and /metadata/managedFields/0/fieldsV1 is {"f:spec":{"f:expirationSeconds":{}}}
         "#,
     );
 }
@@ -148,7 +154,8 @@ fn reviews_and_token_requests_name_the_requester() {
 const POD: &str = r#""spec":{"automountServiceAccountToken":false,"containers":[{"name":"c","image":"i","resources":{"requests":{"cpu":"1"}}}]"#;
 
 fn with_pods(steps: &str) -> String {
-    let accounts = r#"POST /api/v1/namespaces/default/serviceaccounts {"metadata":{"name":"default"}} | 201"#;
+    let accounts =
+        r#"POST /api/v1/namespaces/default/serviceaccounts {"metadata":{"name":"default"}} answers 201"#;
     format!("{accounts}\n{}", steps.replace("POD", POD))
 }
 
@@ -156,11 +163,11 @@ fn with_pods(steps: &str) -> String {
 fn evictions_are_admitted_and_set_a_condition() {
     check(&with_pods(
         r#"
-        POST /api/v1/nodes {"metadata":{"name":"n"}} | 201
-        POST /api/v1/namespaces/default/pods {"metadata":{"name":"p"},POD,"nodeName":"other"}} | 201
-        POST system:node:n@/api/v1/namespaces/default/pods/p/eviction {"metadata":{"name":"p"}} | 403 /details/name="p"
-        POST /api/v1/namespaces/default/pods/p/eviction {"apiVersion":"policy/v1beta1","kind":"Eviction","metadata":{"name":"p"}} | 201
-        GET /api/v1/namespaces/default/pods/p | 200 /status/conditions/0/type="DisruptionTarget" /metadata/deletionGracePeriodSeconds=30
+        POST /api/v1/nodes {"metadata":{"name":"n"}} answers 201
+        POST /api/v1/namespaces/default/pods {"metadata":{"name":"p"},POD,"nodeName":"other"}} answers 201
+        as system:node:n POST /api/v1/namespaces/default/pods/p/eviction {"metadata":{"name":"p"}} answers 403 where /details/name is "p"
+        POST /api/v1/namespaces/default/pods/p/eviction {"apiVersion":"policy/v1beta1","kind":"Eviction","metadata":{"name":"p"}} answers 201
+        GET /api/v1/namespaces/default/pods/p answers 200 where /status/conditions/0/type is "DisruptionTarget" and /metadata/deletionGracePeriodSeconds is 30
         "#,
     ));
 }
@@ -171,12 +178,12 @@ fn a_resize_needs_an_existing_node_that_is_large_enough() {
 
     check(&with_pods(&format!(
         r#"
-        POST /api/v1/namespaces/default/pods {{"metadata":{{"name":"p"}},POD,"nodeName":"n"}}}} | 201
-        PATCH /api/v1/namespaces/default/pods/p/resize {resize} | 403
-        POST /api/v1/nodes {{"metadata":{{"name":"n"}},"status":{{"allocatable":{{"cpu":"1500m"}}}}}} | 201
-        PATCH /api/v1/namespaces/default/pods/p/resize {resize} | 403 /details/causes/0/reason="NodeCapacity"
-        PATCH /api/v1/nodes/n/status {{"status":{{"allocatable":{{"cpu":"2"}}}}}} | 200
-        PATCH /api/v1/namespaces/default/pods/p/resize {resize} | 200
+        POST /api/v1/namespaces/default/pods {{"metadata":{{"name":"p"}},POD,"nodeName":"n"}}}} answers 201
+        PATCH /api/v1/namespaces/default/pods/p/resize {resize} answers 403
+        POST /api/v1/nodes {{"metadata":{{"name":"n"}},"status":{{"allocatable":{{"cpu":"1500m"}}}}}} answers 201
+        PATCH /api/v1/namespaces/default/pods/p/resize {resize} answers 403 where /details/causes/0/reason is "NodeCapacity"
+        PATCH /api/v1/nodes/n/status {{"status":{{"allocatable":{{"cpu":"2"}}}}}} answers 200
+        PATCH /api/v1/namespaces/default/pods/p/resize {resize} answers 200
         "#
     )));
 }
@@ -185,9 +192,9 @@ fn a_resize_needs_an_existing_node_that_is_large_enough() {
 fn a_dry_run_checks_whether_a_node_port_is_taken_but_not_its_range() {
     check(
         r#"
-        POST /api/v1/namespaces/default/services {"metadata":{"name":"a"},"spec":{"type":"NodePort","ports":[{"port":80,"nodePort":30555}]}} | 201
-        POST /api/v1/namespaces/default/services?dryRun=All {"metadata":{"name":"b"},"spec":{"type":"NodePort","ports":[{"port":80,"nodePort":30555}]}} | 422 /details/causes/0/field="spec.ports[0].nodePort"
-        POST /api/v1/namespaces/default/services?dryRun=All {"metadata":{"name":"b"},"spec":{"type":"NodePort","ports":[{"port":80,"nodePort":80}]}} | 201
+        POST /api/v1/namespaces/default/services {"metadata":{"name":"a"},"spec":{"type":"NodePort","ports":[{"port":80,"nodePort":30555}]}} answers 201
+        POST /api/v1/namespaces/default/services?dryRun=All {"metadata":{"name":"b"},"spec":{"type":"NodePort","ports":[{"port":80,"nodePort":30555}]}} answers 422 where /details/causes/0/field is "spec.ports[0].nodePort"
+        POST /api/v1/namespaces/default/services?dryRun=All {"metadata":{"name":"b"},"spec":{"type":"NodePort","ports":[{"port":80,"nodePort":80}]}} answers 201
         "#,
     );
 }
@@ -196,9 +203,9 @@ fn a_dry_run_checks_whether_a_node_port_is_taken_but_not_its_range() {
 fn events_are_selected_by_the_fields_of_both_groups() {
     check(
         r#"
-        POST /apis/events.k8s.io/v1/namespaces/default/events {"metadata":{"name":"e"},"regarding":{"kind":"Pod","namespace":"default","name":"p"},"reason":"R","type":"Normal","action":"A","reportingController":"a.io/c","reportingInstance":"i","eventTime":"2020-01-01T00:00:00.000001Z"} | 201
-        GET /api/v1/namespaces/default/events?fieldSelector=involvedObject.name%3Dp,reason%3DR | 200 /items/0/metadata/name="e"
-        GET /apis/events.k8s.io/v1/namespaces/default/events?fieldSelector=regarding.name%3Dp | 200 /items/0/metadata/name="e"
+        POST /apis/events.k8s.io/v1/namespaces/default/events {"metadata":{"name":"e"},"regarding":{"kind":"Pod","namespace":"default","name":"p"},"reason":"R","type":"Normal","action":"A","reportingController":"a.io/c","reportingInstance":"i","eventTime":"2020-01-01T00:00:00.000001Z"} answers 201
+        GET /api/v1/namespaces/default/events?fieldSelector=involvedObject.name%3Dp,reason%3DR answers 200 where /items/0/metadata/name is "e"
+        GET /apis/events.k8s.io/v1/namespaces/default/events?fieldSelector=regarding.name%3Dp answers 200 where /items/0/metadata/name is "e"
         "#,
     );
 }
@@ -207,16 +214,16 @@ fn events_are_selected_by_the_fields_of_both_groups() {
 fn proxies_only_connect_to_pods() {
     check(&with_pods(
         r#"
-        POST /api/v1/namespaces/default/pods {"metadata":{"name":"p"},POD}} | 201
-        GET /api/v1/namespaces/default/pods/p/proxy/ | 400 /reason="BadRequest"
-        GET /api/v1/namespaces/default/services/none/proxy/ | 404 /details/kind="services"
-        POST /api/v1/namespaces/default/endpoints {"metadata":{"name":"e"}} | 201
-        GET /api/v1/namespaces/default/services/e/proxy/ | 503
-        POST /api/v1/namespaces/default/services {"metadata":{"name":"s"},"spec":{"ports":[{"port":80}]}} | 201
-        GET /api/v1/namespaces/default/services/s/proxy/ | 404
-        POST /apis/discovery.k8s.io/v1/namespaces/default/endpointslices {"metadata":{"name":"s","labels":{"kubernetes.io/service-name":"s"}},"addressType":"IPv4","endpoints":[]} | 201
-        GET /api/v1/namespaces/default/services/s/proxy/ | 503
-        GET /api/v1/namespaces/default/services/ftp:e:80/proxy/ | 400
+        POST /api/v1/namespaces/default/pods {"metadata":{"name":"p"},POD}} answers 201
+        GET /api/v1/namespaces/default/pods/p/proxy/ answers 400 where /reason is "BadRequest"
+        GET /api/v1/namespaces/default/services/none/proxy/ answers 404 where /details/kind is "services"
+        POST /api/v1/namespaces/default/endpoints {"metadata":{"name":"e"}} answers 201
+        GET /api/v1/namespaces/default/services/e/proxy/ answers 503
+        POST /api/v1/namespaces/default/services {"metadata":{"name":"s"},"spec":{"ports":[{"port":80}]}} answers 201
+        GET /api/v1/namespaces/default/services/s/proxy/ answers 404
+        POST /apis/discovery.k8s.io/v1/namespaces/default/endpointslices {"metadata":{"name":"s","labels":{"kubernetes.io/service-name":"s"}},"addressType":"IPv4","endpoints":[]} answers 201
+        GET /api/v1/namespaces/default/services/s/proxy/ answers 503
+        GET /api/v1/namespaces/default/services/ftp:e:80/proxy/ answers 400
         "#,
     ));
 }
@@ -225,12 +232,12 @@ fn proxies_only_connect_to_pods() {
 fn pods_must_meet_the_security_level_of_their_namespace() {
     check(&with_pods(
         r#"
-        POST /api/v1/namespaces {"metadata":{"name":"x","labels":{"pod-security.kubernetes.io/enforce":"strict"}}} | 422
-        PATCH /api/v1/namespaces/default {"metadata":{"labels":{"pod-security.kubernetes.io/enforce":"baseline"}}} | 200
-        POST /api/v1/namespaces/default/pods {"metadata":{"name":"p"},POD,"hostPID":true}} | 403 /details/name="p"
-        POST /api/v1/namespaces/default/pods {"metadata":{"name":"p"},POD}} | 201
-        PATCH /api/v1/namespaces/default {"metadata":{"labels":{"pod-security.kubernetes.io/enforce":"restricted"}}} | 200
-        PATCH /api/v1/namespaces/default/pods/p {"metadata":{"labels":{"a":"b"}}} | 200
+        POST /api/v1/namespaces {"metadata":{"name":"x","labels":{"pod-security.kubernetes.io/enforce":"strict"}}} answers 422
+        PATCH /api/v1/namespaces/default {"metadata":{"labels":{"pod-security.kubernetes.io/enforce":"baseline"}}} answers 200
+        POST /api/v1/namespaces/default/pods {"metadata":{"name":"p"},POD,"hostPID":true}} answers 403 where /details/name is "p"
+        POST /api/v1/namespaces/default/pods {"metadata":{"name":"p"},POD}} answers 201
+        PATCH /api/v1/namespaces/default {"metadata":{"labels":{"pod-security.kubernetes.io/enforce":"restricted"}}} answers 200
+        PATCH /api/v1/namespaces/default/pods/p {"metadata":{"labels":{"a":"b"}}} answers 200
         "#,
     ));
 }
@@ -318,7 +325,7 @@ fn invalid_options_change_nothing() {
 
     let maps = "/api/v1/namespaces/default/configmaps";
     let body = r#"{"metadata":{"name":"a"},"data":{"k":"new"}}"#;
-    let mut steps = format!("POST {maps} {} | 201\n", body.replace("new", "old"));
+    let mut steps = format!("POST {maps} {} answers 201\n", body.replace("new", "old"));
 
     for (method, name, queries, code) in refused {
         let body = if matches!(method, "GET" | "DELETE") {
@@ -334,12 +341,13 @@ fn invalid_options_change_nothing() {
         };
 
         for query in queries.split(' ') {
-            steps += &format!("{method} {maps}{name}?{query} {body} | {code}\n");
+            steps += &format!("{method} {maps}{name}?{query} {body} answers {code}\n");
         }
     }
 
-    steps += &format!("GET {maps} | 200 /items/0/data={{\"k\":\"old\"}} /items/1=-\n");
-    steps += &format!("DELETE {maps}?limit=1 | 200 /items/0/metadata/name=\"a\"\n");
+    steps +=
+        &format!("GET {maps} answers 200 where /items/0/data is {{\"k\":\"old\"}} and /items/1 is absent\n");
+    steps += &format!("DELETE {maps}?limit=1 answers 200 where /items/0/metadata/name is \"a\"\n");
     check(&steps);
 }
 
@@ -347,19 +355,19 @@ fn invalid_options_change_nothing() {
 fn invalid_options_of_subresources_are_refused() {
     check(&with_pods(
         r#"
-        POST /api/v1/nodes {"metadata":{"name":"n"}} | 201
-        POST /api/v1/namespaces/default/pods {"metadata":{"name":"p"},POD,"nodeName":"n"}} | 201
-        GET /api/v1/namespaces/default/pods/p/log?tailLines=x | 400
-        GET /api/v1/namespaces/default/pods/p/log?tailLines=-1 | 422
-        GET /api/v1/namespaces/default/pods/p/log?sinceTime=yesterday | 400
-        GET /api/v1/namespaces/default/pods/p/log?stream=x | 422
-        POST /api/v1/namespaces/default/pods/p/portforward?ports=80,x | 400
-        POST /api/v1/namespaces/default/pods/p/portforward?ports=65536 | 400
-        POST /api/v1/namespaces/default/pods/p/eviction?dryRun=x {"metadata":{"name":"p"}} | 422
-        POST /api/v1/namespaces/default/pods/p/binding?dryRun=x {"metadata":{"name":"p"},"target":{"name":"n"}} | 422
-        POST /api/v1/namespaces/default/serviceaccounts/default/token?dryRun=x {} | 422
-        PATCH /api/v1/namespaces/default/pods/p/status?dryRun=x {} | 422
-        GET /api/v1/namespaces/default/pods/p | 200 /metadata/deletionTimestamp=-
+        POST /api/v1/nodes {"metadata":{"name":"n"}} answers 201
+        POST /api/v1/namespaces/default/pods {"metadata":{"name":"p"},POD,"nodeName":"n"}} answers 201
+        GET /api/v1/namespaces/default/pods/p/log?tailLines=x answers 400
+        GET /api/v1/namespaces/default/pods/p/log?tailLines=-1 answers 422
+        GET /api/v1/namespaces/default/pods/p/log?sinceTime=yesterday answers 400
+        GET /api/v1/namespaces/default/pods/p/log?stream=x answers 422
+        POST /api/v1/namespaces/default/pods/p/portforward?ports=80,x answers 400
+        POST /api/v1/namespaces/default/pods/p/portforward?ports=65536 answers 400
+        POST /api/v1/namespaces/default/pods/p/eviction?dryRun=x {"metadata":{"name":"p"}} answers 422
+        POST /api/v1/namespaces/default/pods/p/binding?dryRun=x {"metadata":{"name":"p"},"target":{"name":"n"}} answers 422
+        POST /api/v1/namespaces/default/serviceaccounts/default/token?dryRun=x {} answers 422
+        PATCH /api/v1/namespaces/default/pods/p/status?dryRun=x {} answers 422
+        GET /api/v1/namespaces/default/pods/p answers 200 where /metadata/deletionTimestamp is absent
         "#,
     ));
 }
@@ -368,8 +376,8 @@ fn invalid_options_of_subresources_are_refused() {
 fn client_managed_fields_keep_the_known_parts() {
     check(
         r#"
-        POST /api/v1/namespaces/default/configmaps {"metadata":{"name":"a"},"data":{"x":"1","y":"2"}} | 201
-        PATCH /api/v1/namespaces/default/configmaps/a {"metadata":{"managedFields":[{"manager":"m","operation":"Update","apiVersion":"v1","fieldsType":"FieldsV1","fieldsV1":{"f:data":{"f:x":{},"q:oops":{}}}}]}} | 200 /metadata/managedFields/0/manager="m" /metadata/managedFields/0/fieldsV1={"f:data":{"f:x":{}}}
+        POST /api/v1/namespaces/default/configmaps {"metadata":{"name":"a"},"data":{"x":"1","y":"2"}} answers 201
+        PATCH /api/v1/namespaces/default/configmaps/a {"metadata":{"managedFields":[{"manager":"m","operation":"Update","apiVersion":"v1","fieldsType":"FieldsV1","fieldsV1":{"f:data":{"f:x":{},"q:oops":{}}}}]}} answers 200 where /metadata/managedFields/0/manager is "m" and /metadata/managedFields/0/fieldsV1 is {"f:data":{"f:x":{}}}
         "#,
     );
 }
@@ -378,13 +386,13 @@ fn client_managed_fields_keep_the_known_parts() {
 fn the_revision_of_a_new_object_is_checked_last_and_not_in_dry_runs() {
     check(
         r#"
-        POST /api/v1/namespaces/default/configmaps {"metadata":{"name":"A_","resourceVersion":"5"}} | 422
-        POST /api/v1/namespaces/none/configmaps {"metadata":{"name":"a","resourceVersion":"5"}} | 404
-        POST /api/v1/namespaces/default/configmaps?dryRun=All {"metadata":{"name":"a","resourceVersion":"5"}} | 201
-        POST /api/v1/namespaces/default/configmaps {"metadata":{"name":"a","resourceVersion":"5"}} | 500
-        POST /api/v1/namespaces/default/configmaps {"metadata":{"name":"a","resourceVersion":"x"}} | 201
-        POST /api/v1/namespaces/default/configmaps {"metadata":{"name":"a","resourceVersion":"5"}} | 500
-        POST /api/v1/namespaces/default/configmaps?dryRun=All {"metadata":{"name":"a","resourceVersion":"5"}} | 409
+        POST /api/v1/namespaces/default/configmaps {"metadata":{"name":"A_","resourceVersion":"5"}} answers 422
+        POST /api/v1/namespaces/none/configmaps {"metadata":{"name":"a","resourceVersion":"5"}} answers 404
+        POST /api/v1/namespaces/default/configmaps?dryRun=All {"metadata":{"name":"a","resourceVersion":"5"}} answers 201
+        POST /api/v1/namespaces/default/configmaps {"metadata":{"name":"a","resourceVersion":"5"}} answers 500
+        POST /api/v1/namespaces/default/configmaps {"metadata":{"name":"a","resourceVersion":"x"}} answers 201
+        POST /api/v1/namespaces/default/configmaps {"metadata":{"name":"a","resourceVersion":"5"}} answers 500
+        POST /api/v1/namespaces/default/configmaps?dryRun=All {"metadata":{"name":"a","resourceVersion":"5"}} answers 409
         "#,
     );
 }
@@ -393,11 +401,11 @@ fn the_revision_of_a_new_object_is_checked_last_and_not_in_dry_runs() {
 fn pods_get_the_zone_of_their_node() {
     check(&with_pods(
         r#"
-        POST /api/v1/nodes {"metadata":{"name":"n","labels":{"topology.kubernetes.io/zone":"z","other":"x"}}} | 201
-        POST /api/v1/namespaces/default/pods {"metadata":{"name":"a"},POD,"nodeName":"n"}} | 201 /metadata/labels={"topology.kubernetes.io/zone":"z"}
-        POST /api/v1/namespaces/default/pods {"metadata":{"name":"b","labels":{"topology.kubernetes.io/zone":"own"}},POD}} | 201
-        POST /api/v1/namespaces/default/pods/b/binding {"metadata":{"name":"b"},"target":{"name":"n"}} | 201
-        GET /api/v1/namespaces/default/pods/b | 200 /metadata/labels={"topology.kubernetes.io/zone":"z"}
+        POST /api/v1/nodes {"metadata":{"name":"n","labels":{"topology.kubernetes.io/zone":"z","other":"x"}}} answers 201
+        POST /api/v1/namespaces/default/pods {"metadata":{"name":"a"},POD,"nodeName":"n"}} answers 201 where /metadata/labels is {"topology.kubernetes.io/zone":"z"}
+        POST /api/v1/namespaces/default/pods {"metadata":{"name":"b","labels":{"topology.kubernetes.io/zone":"own"}},POD}} answers 201
+        POST /api/v1/namespaces/default/pods/b/binding {"metadata":{"name":"b"},"target":{"name":"n"}} answers 201
+        GET /api/v1/namespaces/default/pods/b answers 200 where /metadata/labels is {"topology.kubernetes.io/zone":"z"}
         "#,
     ));
 }
