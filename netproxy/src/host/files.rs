@@ -6,16 +6,15 @@ use std::path::Path;
 use std::{fs, io};
 
 /// Writes a file unless it has this text, and returns whether it did. The other program never reads a part of it.
-pub(super) async fn write(path: &str, text: &str) -> io::Result<bool> {
+///
+/// It blocks until the disk has the file, which is rare. With an await, a stop could fall between the write and the reload of
+/// the other program, and the next start would see no change.
+pub(super) fn write(path: &str, text: &str) -> io::Result<bool> {
     if fs::read_to_string(path).is_ok_and(|present| present == text) {
         return Ok(false);
     }
 
-    let owned_path = path.to_owned();
-    let owned_text = text.to_owned();
-    let task = tokio::task::spawn_blocking(move || replace(&owned_path, &owned_text));
-
-    match task.await? {
+    match replace(path, text) {
         Ok(()) => Ok(true),
         Err(error) => Err(io::Error::new(
             error.kind(),
@@ -24,7 +23,6 @@ pub(super) async fn write(path: &str, text: &str) -> io::Result<bool> {
     }
 }
 
-/// Blocks until the disk has the file.
 fn replace(path: &str, text: &str) -> io::Result<()> {
     // An earlier version may have left its temporary file.
     let _ = fs::remove_file(format!("{path}.next"));

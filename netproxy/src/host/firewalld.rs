@@ -51,9 +51,7 @@ impl Firewalld {
         let rules = policies::rules(&allowed.pods, &allowed.hosts.clone().unwrap_or_else(known));
 
         for ((name, egress), rules) in POLICIES.iter().zip(&rules) {
-            files::write(&path(name), &policies::file(egress, rules))
-                .await
-                .map_err(failed)?;
+            files::write(&path(name), &policies::file(egress, rules)).map_err(failed)?;
         }
 
         if self

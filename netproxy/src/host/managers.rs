@@ -110,7 +110,7 @@ impl NetworkDaemon {
         let mut has_changed = false;
 
         for (file, text) in self.files.iter().zip(texts) {
-            has_changed |= files::write(file, &format!("{HEAD}{text}")).await?;
+            has_changed |= files::write(file, &format!("{HEAD}{text}"))?;
         }
 
         if has_changed {
