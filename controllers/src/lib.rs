@@ -1,6 +1,6 @@
 //! The controllers and the scheduler, which act on a cluster through the Kubernetes API.
 //!
-//! [`run`] starts the controllers, and [`scheduler::run`] starts the scheduler. Most controllers have two bootstrap_controllers. A pure
+//! [`run`] starts the controllers, and [`scheduler::run`] starts the scheduler. Most controllers have two parts. A pure
 //! plan (`plan.rs`) turns a view of the cluster into actions. A reconcile function (`mod.rs`) builds that view from caches
 //! and executes the actions with preconditions. Read `replicaset` first: it is a small example of both.
 //!
