@@ -262,7 +262,7 @@ mod tests {
     type ListedPod = (String, Option<Vec<IpAddr>>);
 
     #[derive(Debug)]
-    enum Step {
+    enum PodSetEvent {
         /// The sandbox of a pod starts with an address.
         Start(&'static str, IpAddr),
         List(Vec<ListedPod>),
@@ -287,19 +287,19 @@ mod tests {
 
     /// Plays steps, and compares the foreign addresses after the last one.
     #[track_caller]
-    fn check(steps: &[Step], expected: &[IpAddr]) {
+    fn check(steps: &[PodSetEvent], expected: &[IpAddr]) {
         let pods = ForeignPods::outside(&["10.244.0.0/16".to_owned()]);
         let mut now = Instant::now();
 
         for step in steps {
             match step {
-                Step::Start(uid, address) => {
+                PodSetEvent::Start(uid, address) => {
                     pods.update(|by_pod| by_pod.start((*uid).to_owned(), vec![*address], now))
                 }
-                Step::List(listed) => {
+                PodSetEvent::List(listed) => {
                     pods.update(|by_pod| by_pod.list(listed.iter().cloned().collect(), now))
                 }
-                Step::Wait => now += UNLISTED_MAX,
+                PodSetEvent::Wait => now += UNLISTED_MAX,
             }
         }
 
@@ -309,7 +309,7 @@ mod tests {
 
     #[test]
     fn an_address_counts_from_the_sandbox_to_the_end_of_its_pod() {
-        use Step::{List, Start, Wait};
+        use PodSetEvent::{List, Start, Wait};
 
         check(
             &[List(vec![running("a", FIRST), without_address("b"), ended("c")])],

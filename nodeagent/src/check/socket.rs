@@ -31,7 +31,7 @@ const REMOVAL_MAX: Duration = Duration::from_secs(20);
 const POLL_PAUSE: Duration = Duration::from_millis(100);
 
 struct CheckSession<'a> {
-    shared: &'a AgentContext,
+    context: &'a AgentContext,
     pods: &'a PodTable,
     wanted: &'a watch::Sender<statics::Pods>,
     client: OwnedWriteHalf,
@@ -39,8 +39,8 @@ struct CheckSession<'a> {
 }
 
 /// Serves one connection at a time. `wanted` receives the pod to run.
-pub async fn serve(shared: &AgentContext, pods: &PodTable, wanted: &watch::Sender<statics::Pods>) {
-    let path = shared.options.pods_dir.join(SOCKET);
+pub async fn serve(context: &AgentContext, pods: &PodTable, wanted: &watch::Sender<statics::Pods>) {
+    let path = context.options.pods_dir.join(SOCKET);
 
     // An earlier agent has left it.
     let _ = std::fs::remove_file(&path);
@@ -65,7 +65,7 @@ pub async fn serve(shared: &AgentContext, pods: &PodTable, wanted: &watch::Sende
         let (mut reader, client) = stream.into_split();
 
         let mut session = CheckSession {
-            shared,
+            context,
             pods,
             wanted,
             client,
@@ -118,8 +118,8 @@ impl CheckSession<'_> {
 
     /// The Node object and the steps, if the node is Ready.
     async fn prepare(&self) -> Result<(Value, Vec<NetworkCheckStep>), String> {
-        let client = self.shared.objects.client();
-        let name = &self.shared.options.node_name;
+        let client = self.context.objects.client();
+        let name = &self.context.options.node_name;
 
         let node = client
             .get(&ResourceType::of::<Node>(), "", name)
@@ -142,7 +142,7 @@ impl CheckSession<'_> {
 
     async fn has_policies(&self) -> bool {
         let listed = self
-            .shared
+            .context
             .objects
             .client()
             .list_metadata(&ResourceType::of::<NetworkPolicy>(), NAMESPACE)
@@ -161,10 +161,10 @@ impl CheckSession<'_> {
         let text = json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": asking(steps, RETRY_TIME)});
 
         let pod = match manifest::read(
-            self.shared.pod_rules,
+            self.context.pod_rules,
             text.to_string().as_bytes(),
             SOCKET.as_ref(),
-            &self.shared.options.node_name,
+            &self.context.options.node_name,
             now,
         ) {
             Ok(manifest) => std::sync::Arc::new(manifest.pod),
@@ -172,7 +172,7 @@ impl CheckSession<'_> {
         };
 
         let uid = spec::uid(&pod).to_owned();
-        let mut warnings = self.shared.recorder.warnings();
+        let mut warnings = self.context.recorder.warnings();
         let mut warning = String::new();
         self.wanted.send_replace([(uid.clone(), pod.clone())].into());
 
@@ -195,11 +195,11 @@ impl CheckSession<'_> {
             match CheckPodState::of(&status, steps) {
                 state if state.is_final() => break state,
                 CheckPodState::Starting(_)
-                    if waits_for == Some(IMPORT_FAILED) && self.shared.runtime_name != "containerd" =>
+                    if waits_for == Some(IMPORT_FAILED) && self.context.runtime_name != "containerd" =>
                 {
                     break CheckPodState::Unchecked(format!(
                         "{} cannot import the image of the pod",
-                        self.shared.runtime_name
+                        self.context.runtime_name
                     ));
                 }
                 CheckPodState::Starting(why) if why.is_empty() => {

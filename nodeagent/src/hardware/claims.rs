@@ -91,8 +91,8 @@ impl ClaimRecord {
         }
     }
 
-    async fn driver(&self, shared: &AgentContext) -> Result<(PluginSocket, [&'static str; 2]), String> {
-        let plugin = shared.plugins.find(CLAIMS, &self.driver).await;
+    async fn driver(&self, context: &AgentContext) -> Result<(PluginSocket, [&'static str; 2]), String> {
+        let plugin = context.plugins.find(CLAIMS, &self.driver).await;
         let plugin = plugin.ok_or_else(|| format!("DRA driver {} is not registered", self.driver))?;
 
         let is_current = plugin
@@ -195,12 +195,12 @@ fn names(pod: &Pod) -> Result<Vec<(&str, &str)>, String> {
 }
 
 /// Prepares all claims of a pod. Drivers accept the same request again.
-pub async fn prepare(shared: &AgentContext, pod: &Pod) -> Result<(), String> {
+pub async fn prepare(context: &AgentContext, pod: &Pod) -> Result<(), String> {
     let namespace = spec::namespace(pod);
     let pod_uid = spec::uid(pod);
 
     for (_, name) in names(pod)? {
-        let claim = shared
+        let claim = context
             .objects
             .required(&ResourceType::of::<ResourceClaim>(), namespace, name)
             .await?;
@@ -219,8 +219,8 @@ pub async fn prepare(shared: &AgentContext, pod: &Pod) -> Result<(), String> {
             .map(|one| str_at(one, "driver"))
             .collect();
 
-        let guard = shared.locks.lock(uid).await;
-        let known = shared.state.all::<ClaimRecord>("")?;
+        let guard = context.locks.lock(uid).await;
+        let known = context.state.all::<ClaimRecord>("")?;
 
         known
             .iter()
@@ -237,11 +237,11 @@ pub async fn prepare(shared: &AgentContext, pod: &Pod) -> Result<(), String> {
                 devices: Vec::new(),
             };
 
-            let (socket, [method, _]) = record.driver(shared).await?;
+            let (socket, [method, _]) = record.driver(context).await?;
 
             // A call without an answer may have succeeded, and must be undone too.
             if !known.iter().any(|(other, _)| *other == key) {
-                shared.state.put(&key, Some(&record)).await?;
+                context.state.put(&key, Some(&record)).await?;
             }
 
             let request = record.request();
@@ -261,8 +261,8 @@ pub async fn prepare(shared: &AgentContext, pod: &Pod) -> Result<(), String> {
                 .map(|device| ((device.requests, device.cdi), (device.pool, device.name)))
                 .unzip();
 
-            shared.state.put(&key, Some(&names)).await?;
-            shared.state.put(&key, Some(&record)).await?;
+            context.state.put(&key, Some(&names)).await?;
+            context.state.put(&key, Some(&record)).await?;
         }
     }
 
@@ -279,10 +279,10 @@ pub(super) struct UsedDevice {
 }
 
 /// The names for the runtime of the prepared devices that a container uses.
-pub fn devices(shared: &AgentContext, pod: &Pod, container: &Container) -> Result<Vec<CdiDevice>, String> {
+pub fn devices(context: &AgentContext, pod: &Pod, container: &Container) -> Result<Vec<CdiDevice>, String> {
     names(pod)?;
 
-    let all: BTreeSet<String> = used_by(shared, pod, container)?
+    let all: BTreeSet<String> = used_by(context, pod, container)?
         .into_iter()
         .flat_map(|used| used.cdi)
         .collect();
@@ -292,7 +292,7 @@ pub fn devices(shared: &AgentContext, pod: &Pod, container: &Container) -> Resul
 
 /// A pod whose claims are not all created has no devices yet.
 pub(super) fn used_by(
-    shared: &AgentContext,
+    context: &AgentContext,
     pod: &Pod,
     container: &Container,
 ) -> Result<Vec<UsedDevice>, String> {
@@ -320,11 +320,11 @@ pub(super) fn used_by(
     let mut all = Vec::new();
 
     for (in_pod, claim) in names(pod).unwrap_or_default() {
-        for (key, record) in shared
+        for (key, record) in context
             .state
             .all::<ClaimRecord>(&format!("{}/{claim}/", spec::uid(pod)))?
         {
-            let NamesRecord(names) = shared.state.get(&key)?.unwrap_or_default();
+            let NamesRecord(names) = context.state.get(&key)?.unwrap_or_default();
 
             let names = names
                 .into_iter()
@@ -357,7 +357,7 @@ fn serves(requests: &[String], request: &str) -> bool {
 }
 
 /// The health of the prepared devices, for each claim that a container names.
-pub(super) fn health(shared: &AgentContext, pod: &Pod, container: &Container) -> Vec<ResourceStatus> {
+pub(super) fn health(context: &AgentContext, pod: &Pod, container: &Container) -> Vec<ResourceStatus> {
     let names = names(pod).unwrap_or_default();
     let mut all = Vec::new();
 
@@ -372,7 +372,7 @@ pub(super) fn health(shared: &AgentContext, pod: &Pod, container: &Container) ->
 
         let request = claim.request.as_deref().unwrap_or_default();
 
-        let records = shared
+        let records = context
             .state
             .all::<ClaimRecord>(&format!("{}/{name}/", spec::uid(pod)))
             .unwrap_or_default();
@@ -380,8 +380,8 @@ pub(super) fn health(shared: &AgentContext, pod: &Pod, container: &Container) ->
         let mut devices = Vec::new();
 
         for (key, record) in records {
-            let NamesRecord(names) = shared.state.get(&key).ok().flatten().unwrap_or_default();
-            devices.extend(record.health(&names, request, shared.plugins.health()));
+            let NamesRecord(names) = context.state.get(&key).ok().flatten().unwrap_or_default();
+            devices.extend(record.health(&names, request, context.plugins.health()));
         }
 
         // The API refuses a device that is listed twice, as the shares of one device would be.
@@ -406,20 +406,20 @@ pub(super) fn health(shared: &AgentContext, pod: &Pod, container: &Container) ->
 }
 
 /// Releases the claims of a pod whose containers have stopped.
-pub async fn release(shared: &AgentContext, pod_uid: &str) -> Result<(), String> {
+pub async fn release(context: &AgentContext, pod_uid: &str) -> Result<(), String> {
     // A driver that fails does not keep the devices of the others.
     let mut released = Ok(());
 
-    for (key, record) in shared.state.all::<ClaimRecord>(&format!("{pod_uid}/"))? {
-        released = released.and(release_one(shared, &key, &record).await);
+    for (key, record) in context.state.all::<ClaimRecord>(&format!("{pod_uid}/"))? {
+        released = released.and(release_one(context, &key, &record).await);
     }
 
     released
 }
 
-async fn release_one(shared: &AgentContext, key: &str, record: &ClaimRecord) -> Result<(), String> {
-    let _guard = shared.locks.lock(&record.uid).await;
-    let all = shared.state.all::<ClaimRecord>("")?;
+async fn release_one(context: &AgentContext, key: &str, record: &ClaimRecord) -> Result<(), String> {
+    let _guard = context.locks.lock(&record.uid).await;
+    let all = context.state.all::<ClaimRecord>("")?;
 
     if all
         .iter()
@@ -427,7 +427,7 @@ async fn release_one(shared: &AgentContext, key: &str, record: &ClaimRecord) -> 
         .count()
         == 1
     {
-        let (socket, [_, method]) = record.driver(shared).await?;
+        let (socket, [_, method]) = record.driver(context).await?;
         let answer: Unprepared = socket.call(method, &record.request()).await?;
 
         record.check(
@@ -438,8 +438,8 @@ async fn release_one(shared: &AgentContext, key: &str, record: &ClaimRecord) -> 
         )?;
     }
 
-    shared.state.put::<NamesRecord>(key, None).await?;
-    shared.state.put::<ClaimRecord>(key, None).await?;
+    context.state.put::<NamesRecord>(key, None).await?;
+    context.state.put::<ClaimRecord>(key, None).await?;
     Ok(())
 }
 

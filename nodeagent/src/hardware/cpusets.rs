@@ -18,12 +18,12 @@ const CHECK_EVERY: Duration = Duration::from_secs(10);
 
 /// Sets the CPUs and NUMA nodes of a container. They stay empty where it is not confined.
 pub fn confine(
-    shared: &AgentContext,
+    context: &AgentContext,
     pod_uid: &str,
     container: &str,
     limits: &mut LinuxContainerResources,
 ) -> Result<(), String> {
-    let own = shared.state.get::<PodHardware>(pod_uid)?.unwrap_or_default();
+    let own = context.state.get::<PodHardware>(pod_uid)?.unwrap_or_default();
 
     let list = |resource: &str| {
         let shares = own
@@ -40,9 +40,9 @@ pub fn confine(
     limits.cpuset_cpus = list(CPU);
     limits.cpuset_mems = list(MEMORY);
 
-    if limits.cpuset_cpus.is_empty() && shared.options.kubelet.cpu_manager_policy == CpuPolicy::Static {
-        let grants = shared.state.all::<PodHardware>("")?;
-        let all = shared.facts.machine.cpus.iter().map(|cpu| cpu.id.to_string());
+    if limits.cpuset_cpus.is_empty() && context.options.kubelet.cpu_manager_policy == CpuPolicy::Static {
+        let grants = context.state.all::<PodHardware>("")?;
+        let all = context.facts.machine.cpus.iter().map(|cpu| cpu.id.to_string());
 
         limits.cpuset_cpus = all
             .filter(|cpu| grants.iter().all(|(_, grant)| grant.used(CPU, cpu) == 0))
@@ -54,8 +54,8 @@ pub fn confine(
 }
 
 /// Moves running containers when CPUs become exclusive or shared. Runs until it is dropped.
-pub async fn run(shared: &AgentContext) {
-    if shared.options.kubelet.cpu_manager_policy != CpuPolicy::Static {
+pub async fn run(context: &AgentContext) {
+    if context.options.kubelet.cpu_manager_policy != CpuPolicy::Static {
         return;
     }
 
@@ -64,9 +64,9 @@ pub async fn run(shared: &AgentContext) {
     loop {
         let before = std::mem::take(&mut applied);
 
-        let inventory = shared
+        let inventory = context
             .runtime
-            .inventory((NODE_LABEL.to_owned(), shared.options.node_name.clone()))
+            .inventory((NODE_LABEL.to_owned(), context.options.node_name.clone()))
             .await;
 
         for container in inventory.unwrap_or_default().containers {
@@ -76,14 +76,14 @@ pub async fn run(shared: &AgentContext) {
             let mut limits = LinuxContainerResources::default();
 
             if confine(
-                shared,
+                context,
                 label(labels::POD_UID),
                 label(labels::CONTAINER_NAME),
                 &mut limits,
             )
             .is_ok()
                 && (before.get(&container.id) == Some(&limits.cpuset_cpus)
-                    || shared
+                    || context
                         .runtime
                         .resize_container(container.id.clone(), limits.clone())
                         .await
@@ -93,6 +93,6 @@ pub async fn run(shared: &AgentContext) {
             }
         }
 
-        let _ = tokio::time::timeout(CHECK_EVERY, shared.cpus_changed.notified()).await;
+        let _ = tokio::time::timeout(CHECK_EVERY, context.cpus_changed.notified()).await;
     }
 }

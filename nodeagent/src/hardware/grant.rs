@@ -84,17 +84,20 @@ impl From<HardwareShortage> for HardwareError {
 }
 
 /// Whether the policies of the node fix the CPUs or the memory of a pod, so that it cannot be resized.
-pub fn is_pinned(shared: &AgentContext, pod: &Pod) -> bool {
-    spec::containers(pod)
-        .any(|(_, container)| demand(shared, pod, container).keys().any(|name| !is_device(name)))
+pub fn is_pinned(context: &AgentContext, pod: &Pod) -> bool {
+    spec::containers(pod).any(|(_, container)| {
+        demand(context, pod, container)
+            .keys()
+            .any(|name| !is_device(name))
+    })
 }
 
 fn is_device(resource: &str) -> bool {
     resource != CPU && resource != MEMORY
 }
 
-fn demand(shared: &AgentContext, pod: &Pod, container: &Container) -> HardwareDemand {
-    let settings = &shared.options.kubelet;
+fn demand(context: &AgentContext, pod: &Pod, container: &Container) -> HardwareDemand {
+    let settings = &context.options.kubelet;
     let is_guaranteed = resources::qos(pod) == QosClass::Guaranteed && spec::spec(pod).resources.is_none();
 
     let claimed = pod
@@ -115,7 +118,7 @@ fn demand(shared: &AgentContext, pod: &Pod, container: &Container) -> HardwareDe
         let is_managed = match name.as_str() {
             CPU => is_guaranteed && settings.cpu_manager_policy == CpuPolicy::Static,
             MEMORY => is_guaranteed && settings.memory_manager_policy == MemoryPolicy::Static,
-            _ => shared.devices.offers.borrow().contains_key(name) && !is_claimed(name),
+            _ => context.devices.offers.borrow().contains_key(name) && !is_claimed(name),
         };
 
         let millis =
@@ -128,9 +131,9 @@ fn demand(shared: &AgentContext, pod: &Pod, container: &Container) -> HardwareDe
 }
 
 /// Chooses the hardware of a pod unless it has some.
-pub async fn assign(shared: &AgentContext, pod: &Pod) -> Result<(), HardwareError> {
+pub async fn assign(context: &AgentContext, pod: &Pod) -> Result<(), HardwareError> {
     let demands: Vec<_> = spec::containers(pod)
-        .map(|(role, one)| (role == ContainerType::Init, &one.name, demand(shared, pod, one)))
+        .map(|(role, one)| (role == ContainerType::Init, &one.name, demand(context, pod, one)))
         .collect();
 
     let total = |name: &String| {
@@ -148,7 +151,7 @@ pub async fn assign(shared: &AgentContext, pod: &Pod) -> Result<(), HardwareErro
         .collect();
 
     if total.is_empty()
-        || shared
+        || context
             .state
             .get::<PodHardware>(spec::uid(pod))
             .map_err(String::from)?
@@ -157,18 +160,18 @@ pub async fn assign(shared: &AgentContext, pod: &Pod) -> Result<(), HardwareErro
         return Ok(());
     }
 
-    let _guard = shared.locks.lock(PodHardware::KIND).await;
+    let _guard = context.locks.lock(PodHardware::KIND).await;
     let mut supply = HardwareSupply::new();
     let mut grant = PodHardware::default();
 
     for resource in total.keys() {
-        supply.insert(resource.clone(), units(shared, resource).await?);
+        supply.insert(resource.clone(), units(context, resource).await?);
     }
 
-    let policy = shared.options.kubelet.topology_manager_policy;
-    let all: NumaNodeSet = shared.facts.machine.memory.keys().copied().collect();
+    let policy = context.options.kubelet.topology_manager_policy;
+    let all: NumaNodeSet = context.facts.machine.memory.keys().copied().collect();
 
-    let of_pod = match shared.options.kubelet.topology_manager_scope {
+    let of_pod = match context.options.kubelet.topology_manager_scope {
         TopologyScope::Pod => Some(plan::locate(&total, &supply, &all, policy)?),
         TopologyScope::Container => None,
     };
@@ -188,7 +191,7 @@ pub async fn assign(shared: &AgentContext, pod: &Pod) -> Result<(), HardwareErro
                 &near
             };
 
-            let share = share(shared, resource, units, (*amount, nodes)).await?;
+            let share = share(context, resource, units, (*amount, nodes)).await?;
 
             for unit in units
                 .iter_mut()
@@ -206,20 +209,20 @@ pub async fn assign(shared: &AgentContext, pod: &Pod) -> Result<(), HardwareErro
         }
     }
 
-    shared
+    context
         .state
         .put(spec::uid(pod), Some(&grant))
         .await
         .map_err(String::from)?;
 
-    shared.cpus_changed.notify_one();
+    context.cpus_changed.notify_one();
     Ok(())
 }
 
 /// The units of a resource, with what other pods have left of them.
-async fn units(shared: &AgentContext, resource: &str) -> Result<Vec<HardwareUnit>, String> {
-    let grants = shared.state.all::<PodHardware>("")?;
-    let facts = &shared.facts;
+async fn units(context: &AgentContext, resource: &str) -> Result<Vec<HardwareUnit>, String> {
+    let grants = context.state.all::<PodHardware>("")?;
+    let facts = &context.facts;
 
     let unit = |id: String, numa: NumaNodeSet, size: u64, reserved: u64| {
         let used: u64 = grants.iter().map(|(_, grant)| grant.used(resource, &id)).sum();
@@ -251,11 +254,11 @@ async fn units(shared: &AgentContext, resource: &str) -> Result<Vec<HardwareUnit
                 node.to_string(),
                 [*node].into(),
                 *bytes,
-                shared.options.kubelet.reserved_memory_of(*node),
+                context.options.kubelet.reserved_memory_of(*node),
             ));
         }
     } else {
-        for device in shared
+        for device in context
             .devices
             .offer(resource)
             .await?
@@ -284,13 +287,13 @@ async fn units(shared: &AgentContext, resource: &str) -> Result<Vec<HardwareUnit
 }
 
 async fn share(
-    shared: &AgentContext,
+    context: &AgentContext,
     resource: &str,
     units: &mut [HardwareUnit],
     (amount, nodes): (u64, &NumaNodeSet),
 ) -> Result<ContainerAssignment, String> {
     let offer = if is_device(resource) {
-        Some(shared.devices.offer(resource).await?)
+        Some(context.devices.offer(resource).await?)
     } else {
         None
     };
@@ -357,17 +360,17 @@ async fn share(
 
 /// Adds the devices of a container to its configuration, just before it is created.
 pub async fn apply(
-    shared: &AgentContext,
+    context: &AgentContext,
     pod: &Pod,
     container: &str,
     config: &mut ContainerConfig,
 ) -> Result<(), String> {
-    let PodHardware(mut shares) = shared.state.get(spec::uid(pod))?.unwrap_or_default();
+    let PodHardware(mut shares) = context.state.get(spec::uid(pod))?.unwrap_or_default();
     shares.retain(|share| share.container == container);
 
     for share in shares {
         if share.prepares_starts {
-            let offer = shared.devices.offer(&share.resource).await?;
+            let offer = context.devices.offer(&share.resource).await?;
 
             let ids = Ids {
                 ids: share.units.into_keys().collect(),
@@ -421,10 +424,10 @@ pub async fn apply(
 }
 
 /// Frees the hardware of a pod whose containers have stopped.
-pub async fn release(shared: &AgentContext, pod_uid: &str) -> Result<(), String> {
-    if shared.state.get::<PodHardware>(pod_uid)?.is_some() {
-        shared.state.put::<PodHardware>(pod_uid, None).await?;
-        shared.cpus_changed.notify_one();
+pub async fn release(context: &AgentContext, pod_uid: &str) -> Result<(), String> {
+    if context.state.get::<PodHardware>(pod_uid)?.is_some() {
+        context.state.put::<PodHardware>(pod_uid, None).await?;
+        context.cpus_changed.notify_one();
     }
 
     Ok(())

@@ -26,7 +26,7 @@ pub struct DeviceHealthWatch(
 );
 
 impl DeviceHealthWatch {
-    pub fn new(shared: &AgentContext, pod: &Pod) -> DeviceHealthWatch {
+    pub fn new(context: &AgentContext, pod: &Pod) -> DeviceHealthWatch {
         let mut resources = spec::main_containers(pod)
             .iter()
             .flat_map(|container| &container.resources);
@@ -37,8 +37,8 @@ impl DeviceHealthWatch {
 
         let subscribe = || {
             (
-                shared.plugins.health().reports.subscribe(),
-                shared.devices.offers.subscribe(),
+                context.plugins.health().reports.subscribe(),
+                context.devices.offers.subscribe(),
             )
         };
 
@@ -59,10 +59,10 @@ impl DeviceHealthWatch {
     }
 
     /// Sets the health in the statuses of the main containers.
-    pub fn report(&self, shared: &AgentContext, pod: &Pod, status: &mut PodStatus) {
+    pub fn report(&self, context: &AgentContext, pod: &Pod, status: &mut PodStatus) {
         let Some((_, plugins)) = &self.0 else { return };
 
-        let PodHardware(shares) = shared
+        let PodHardware(shares) = context
             .state
             .get(spec::uid(pod))
             .ok()
@@ -77,7 +77,7 @@ impl DeviceHealthWatch {
                 continue;
             };
 
-            let mut all = claims::health(shared, pod, container);
+            let mut all = claims::health(context, pod, container);
 
             for share in shares.iter().filter(|share| share.container == container.name) {
                 if let Some(offer) = plugins.borrow().get(&share.resource) {

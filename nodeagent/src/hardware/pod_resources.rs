@@ -42,8 +42,8 @@ const START_MAX: Duration = Duration::from_secs(5);
 const ACCEPT_PAUSE: Duration = Duration::from_millis(200);
 
 /// Serves the socket until it is dropped.
-pub async fn serve(shared: &Arc<AgentContext>, pods: &PodTable) {
-    let path = shared.options.pods_dir.join(DIRECTORY).join("kubelet.sock");
+pub async fn serve(context: &Arc<AgentContext>, pods: &PodTable) {
+    let path = context.options.pods_dir.join(DIRECTORY).join("kubelet.sock");
 
     // An earlier agent has left it.
     let _ = std::fs::remove_file(&path);
@@ -55,11 +55,11 @@ pub async fn serve(shared: &Arc<AgentContext>, pods: &PodTable) {
         }
     };
 
-    let shared = Arc::clone(shared);
+    let context = Arc::clone(context);
     let pods = pods.clone();
 
     let methods: UnaryService =
-        Arc::new(move |method, request| call(Arc::clone(&shared), pods.clone(), method, request).boxed());
+        Arc::new(move |method, request| call(Arc::clone(&context), pods.clone(), method, request).boxed());
 
     let mut connections = FuturesUnordered::new();
 
@@ -75,7 +75,7 @@ pub async fn serve(shared: &Arc<AgentContext>, pods: &PodTable) {
 }
 
 async fn call(
-    shared: Arc<AgentContext>,
+    context: Arc<AgentContext>,
     pods: PodTable,
     method: String,
     request: Bytes,
@@ -83,7 +83,7 @@ async fn call(
     let listed = tokio::time::timeout(START_MAX, pods.listed());
 
     let selected: Vec<Arc<Pod>> = match method.as_str() {
-        "/v1.PodResourcesLister/GetAllocatableResources" => return Ok(allocatable(&shared).encode_to_vec()),
+        "/v1.PodResourcesLister/GetAllocatableResources" => return Ok(allocatable(&context).encode_to_vec()),
         // The messages of the earlier version lack some fields, which its clients skip.
         "/v1.PodResourcesLister/List" | "/v1alpha1.PodResourcesLister/List" => {
             let _ = listed.await;
@@ -101,7 +101,7 @@ async fn call(
         _ => return Err(server::unknown(&method)),
     };
 
-    let described: Result<_, String> = selected.iter().map(|pod| of_pod(&shared, pod)).collect();
+    let described: Result<_, String> = selected.iter().map(|pod| of_pod(&context, pod)).collect();
 
     Ok(ListPodResourcesResponse {
         pods: described.map_err(Status::internal)?,
@@ -110,21 +110,21 @@ async fn call(
 }
 
 /// Init containers are left out, because later containers may have their hardware.
-fn of_pod(shared: &AgentContext, pod: &Pod) -> Result<PodResources, String> {
-    let grant: PodHardware = shared.state.get(spec::uid(pod))?.unwrap_or_default();
+fn of_pod(context: &AgentContext, pod: &Pod) -> Result<PodResources, String> {
+    let grant: PodHardware = context.state.get(spec::uid(pod))?.unwrap_or_default();
     let lasting = spec::containers(pod).filter(|(role, _)| *role != ContainerType::Init);
 
     Ok(PodResources {
         name: spec::name(pod).to_owned(),
         namespace: spec::namespace(pod).to_owned(),
         containers: lasting
-            .map(|(_, container)| of_container(shared, pod, container, &grant))
+            .map(|(_, container)| of_container(context, pod, container, &grant))
             .collect::<Result<_, _>>()?,
     })
 }
 
 fn of_container(
-    shared: &AgentContext,
+    context: &AgentContext,
     pod: &Pod,
     container: &Container,
     grant: &PodHardware,
@@ -134,7 +134,7 @@ fn of_container(
         ..ContainerResources::default()
     };
 
-    let offers = shared.devices.offers.borrow();
+    let offers = context.devices.offers.borrow();
 
     for share in grant.0.iter().filter(|share| share.container == container.name) {
         let numbers = share.units.keys().filter_map(|id| id.parse().ok());
@@ -161,7 +161,7 @@ fn of_container(
 
     let mut by_claim = BTreeMap::<String, Vec<ClaimedDevice>>::new();
 
-    for used in claims::used_by(shared, pod, container)? {
+    for used in claims::used_by(context, pod, container)? {
         let cdi = used.cdi.into_iter().map(|name| CdiDevice { name }).collect();
         let (pool, name) = used.name;
 
@@ -184,12 +184,12 @@ fn of_container(
 }
 
 /// Returns what the node can assign, including what containers have now.
-fn allocatable(shared: &AgentContext) -> AllocatableResourcesResponse {
-    let settings = &shared.options.kubelet;
-    let facts = &shared.facts;
+fn allocatable(context: &AgentContext) -> AllocatableResourcesResponse {
+    let settings = &context.options.kubelet;
+    let facts = &context.facts;
     let mut all = AllocatableResourcesResponse::default();
 
-    for (resource, offer) in shared.devices.offers.borrow().iter() {
+    for (resource, offer) in context.devices.offers.borrow().iter() {
         let healthy = offer
             .iter()
             .flat_map(|offer| &offer.stock.devices)

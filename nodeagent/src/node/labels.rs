@@ -14,12 +14,12 @@ use crate::context::AgentContext;
 pub type NodeLabels = BTreeMap<String, String>;
 
 /// Records the taints for which the node rejects new pods.
-pub fn note_taints(shared: &AgentContext, node: &Node) {
+pub fn note_taints(context: &AgentContext, node: &Node) {
     let all = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
     let taints: Vec<_> = all.filter(|taint| taint.effect == "NoExecute").cloned().collect();
 
-    if shared.node_pressure.borrow().taints != taints {
-        shared
+    if context.node_pressure.borrow().taints != taints {
+        context
             .node_pressure
             .send_modify(|node_pressure| node_pressure.taints = taints);
     }
@@ -27,13 +27,13 @@ pub fn note_taints(shared: &AgentContext, node: &Node) {
 
 /// Keeps `labels` up to date until `shutdown`.
 pub async fn follow(
-    shared: Arc<AgentContext>,
+    context: Arc<AgentContext>,
     labels: watch::Sender<Option<NodeLabels>>,
     shutdown: CancellationToken,
 ) {
-    let own = format!("metadata.name={}", shared.options.node_name);
+    let own = format!("metadata.name={}", context.options.node_name);
     let source = WatchSource::all(&ResourceType::of::<Node>()).fields(&own);
-    let mut nodes = TypedWatcher::<Node>::new(shared.objects.client().clone(), source);
+    let mut nodes = TypedWatcher::<Node>::new(context.objects.client().clone(), source);
 
     loop {
         let event = tokio::select! {
@@ -49,7 +49,7 @@ pub async fn follow(
         };
 
         let Some(node) = node else { continue };
-        note_taints(&shared, &node);
+        note_taints(&context, &node);
         let now = Some(node.metadata.labels.unwrap_or_default());
 
         labels.send_if_modified(|known| {

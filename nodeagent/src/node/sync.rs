@@ -35,14 +35,14 @@ const LIST_AGE_MAX: Duration = Duration::from_secs(180);
 const SEND_EVERY: SignedDuration = SignedDuration::from_secs(300);
 
 /// Registers the node and returns its object. Retries until it succeeds.
-pub async fn register(shared: &AgentContext, port: Option<u16>) -> Node {
+pub async fn register(context: &AgentContext, port: Option<u16>) -> Node {
     let mut pause = Duration::from_millis(100);
 
     loop {
-        match request::within(request::LONG, register_once(shared, port)).await {
+        match request::within(request::LONG, register_once(context, port)).await {
             Ok(node) => {
                 // The first pods may arrive before the watch of the Node.
-                labels::note_taints(shared, &node);
+                labels::note_taints(context, &node);
                 return node;
             }
             Err(error) => tracing::debug!(%error, "failed to register node, retrying"),
@@ -53,17 +53,17 @@ pub async fn register(shared: &AgentContext, port: Option<u16>) -> Node {
     }
 }
 
-async fn register_once(shared: &AgentContext, port: Option<u16>) -> Result<Node, kube::Error> {
-    match get(shared).await {
-        Ok(node) => return relabel(shared, node).await,
+async fn register_once(context: &AgentContext, port: Option<u16>) -> Result<Node, kube::Error> {
+    match get(context).await {
+        Ok(node) => return relabel(context, node).await,
         Err(error) if is_not_found(&error) => {}
         Err(error) => return Err(error),
     }
 
-    let network = (&mut cni::CniConflist::default(), &shared.options.pod_cidrs[..]);
-    let observation = observe(shared, port, network, false).await;
-    let mut fresh = object::fresh(&shared.options, &shared.facts, &observation);
-    let space = volumes::reclaim::first_space(shared).await;
+    let network = (&mut cni::CniConflist::default(), &context.options.pod_cidrs[..]);
+    let observation = observe(context, port, network, false).await;
+    let mut fresh = object::fresh(&context.options, &context.facts, &observation);
+    let space = volumes::reclaim::first_space(context).await;
 
     fresh
         .metadata
@@ -81,11 +81,11 @@ async fn register_once(shared: &AgentContext, port: Option<u16>) -> Result<Node,
     }
 
     // Without this list, the controllers would detach the mounted volumes of pods that were deleted in the meantime.
-    let used = volumes::in_use(shared).map_err(|error| kube::Error::Service(error.into()))?;
+    let used = volumes::in_use(context).map_err(|error| kube::Error::Service(error.into()))?;
     fresh.status.get_or_insert_default().volumes_in_use = Some(used).filter(|used| !used.is_empty());
     let fresh = json_tree::to_value(fresh).map_err(kube::Error::SerdeError)?;
 
-    match shared
+    match context
         .objects
         .client()
         .create(&ResourceType::of::<Node>(), ("", "", ""), &fresh)
@@ -97,19 +97,19 @@ async fn register_once(shared: &AgentContext, port: Option<u16>) -> Result<Node,
         Err(error) => return Err(error),
     }
 
-    get(shared).await
+    get(context).await
 }
 
 /// Reads the Node object.
-pub async fn get(shared: &AgentContext) -> Result<Node, kube::Error> {
-    let client = shared.objects.client();
+pub async fn get(context: &AgentContext) -> Result<Node, kube::Error> {
+    let client = context.objects.client();
     let nodes = ResourceType::of::<Node>();
-    request::within(request::SHORT, client.get(&nodes, "", &shared.options.node_name)).await
+    request::within(request::SHORT, client.get(&nodes, "", &context.options.node_name)).await
 }
 
 /// Corrects the labels and the annotation of a node that was registered earlier.
-async fn relabel(shared: &AgentContext, node: Node) -> Result<Node, kube::Error> {
-    let own = object::own_labels(&shared.options, &shared.facts);
+async fn relabel(context: &AgentContext, node: Node) -> Result<Node, kube::Error> {
+    let own = object::own_labels(&context.options, &context.facts);
     let present = node.metadata.labels.clone().unwrap_or_default();
 
     let missing: std::collections::BTreeMap<_, _> = own
@@ -131,24 +131,24 @@ async fn relabel(shared: &AgentContext, node: Node) -> Result<Node, kube::Error>
     let mut metadata = json!({ "labels": missing, "annotations": { object::MANAGED: "true" } });
 
     if !has(SPACE) {
-        metadata["annotations"][SPACE] = volumes::reclaim::first_space(shared).await.into();
+        metadata["annotations"][SPACE] = volumes::reclaim::first_space(context).await.into();
     }
 
-    patch(shared, "", PatchKind::Merge, &json!({ "metadata": metadata })).await
+    patch(context, "", PatchKind::Merge, &json!({ "metadata": metadata })).await
 }
 
 /// Patches the Node object and reads the result.
 async fn patch(
-    shared: &AgentContext,
+    context: &AgentContext,
     subresource: &str,
     kind: PatchKind,
     patch: &Value,
 ) -> Result<Node, kube::Error> {
-    let place = ("", shared.options.node_name.as_str(), subresource);
-    let client = shared.objects.client();
+    let place = ("", context.options.node_name.as_str(), subresource);
+    let client = context.objects.client();
     let nodes = ResourceType::of::<Node>();
     request::within(request::SHORT, client.patch(&nodes, place, kind, patch)).await?;
-    get(shared).await
+    get(context).await
 }
 
 /// The tasks that belong to one Node object. The garbage collector deletes what names an earlier one as its owner.
@@ -159,24 +159,24 @@ struct NodeTasks {
 
 impl NodeTasks {
     /// Renews the lease. For the successor of a deleted object, also writes again what the agent has added to that.
-    fn start(shared: &Arc<AgentContext>, node: &Node, is_successor: bool, stop: &CancellationToken) -> Self {
+    fn start(context: &Arc<AgentContext>, node: &Node, is_successor: bool, stop: &CancellationToken) -> Self {
         let uid = node.metadata.uid.clone();
-        let shared = Arc::clone(shared);
+        let context = Arc::clone(context);
         let node = node.clone();
         let stop = stop.clone();
 
         let task = tokio::spawn(async move {
             let renewing = ::controller_runtime::panics::retrying("node-lease", || {
                 lease::run(
-                    shared.objects.client().clone(),
+                    context.objects.client().clone(),
                     node.clone(),
-                    shared.options.until_renewal,
+                    context.options.until_renewal,
                     stop.clone(),
                 )
             });
 
             let restoring = async {
-                while is_successor && let Err(error) = restore(&shared).await {
+                while is_successor && let Err(error) = restore(&context).await {
                     tracing::warn!(error, "failed to complete the new Node object, retrying");
                     tokio::time::sleep(CHECK_EVERY).await;
                 }
@@ -192,22 +192,22 @@ impl NodeTasks {
     }
 }
 
-async fn restore(shared: &AgentContext) -> Result<(), String> {
-    let node = get(shared).await.map_err(|error| error.to_string())?;
-    relabel(shared, node).await.map_err(|error| error.to_string())?;
-    csi_node::restore(shared).await
+async fn restore(context: &AgentContext) -> Result<(), String> {
+    let node = get(context).await.map_err(|error| error.to_string())?;
+    relabel(context, node).await.map_err(|error| error.to_string())?;
+    csi_node::restore(context).await
 }
 
 /// Corrects the list of the volumes in use, which is outdated in an object from a backup or from another client.
-async fn correct_volumes(shared: &AgentContext, node: &Node) {
+async fn correct_volumes(context: &AgentContext, node: &Node) {
     let listed = node
         .status
         .as_ref()
         .and_then(|status| status.volumes_in_use.as_deref())
         .unwrap_or_default();
 
-    if volumes::in_use(shared).is_ok_and(|used| used != listed)
-        && let Ok(Err(error)) = tokio::time::timeout(request::SHORT, volumes::report_in_use(shared)).await
+    if volumes::in_use(context).is_ok_and(|used| used != listed)
+        && let Ok(Err(error)) = tokio::time::timeout(request::SHORT, volumes::report_in_use(context)).await
     {
         tracing::debug!(
             error = error.to_string(),
@@ -217,26 +217,26 @@ async fn correct_volumes(shared: &AgentContext, node: &Node) {
 }
 
 /// Updates the status and the lease until `shutdown`.
-pub async fn run(shared: Arc<AgentContext>, node: Node, port: Option<u16>, shutdown: CancellationToken) {
-    let mut dependents = NodeTasks::start(&shared, &node, false, &shutdown);
+pub async fn run(context: Arc<AgentContext>, node: Node, port: Option<u16>, shutdown: CancellationToken) {
+    let mut dependents = NodeTasks::start(&context, &node, false, &shutdown);
 
-    shared
+    context
         .recorder
         .node(&node, EventType::Normal, "Starting", "Starting kubelet.");
 
     let mut stored = node.status.clone().unwrap_or_default();
-    let mut cidrs = pod_cidrs(&shared, &node);
+    let mut cidrs = pod_cidrs(&context, &node);
     let mut sent: Option<Timestamp> = None;
     let mut accepted = NodeStatus::default();
     let mut conflist = cni::CniConflist::default();
-    let mut node_pressure = shared.node_pressure.subscribe();
-    let mut devices = shared.devices.offers.subscribe();
+    let mut node_pressure = context.node_pressure.subscribe();
+    let mut devices = context.devices.offers.subscribe();
 
     loop {
         // The controllers change the conditions of a node that was silent for a while, and only the node can correct them.
-        match get(&shared).await {
+        match get(&context).await {
             Ok(node) => {
-                cidrs = pod_cidrs(&shared, &node);
+                cidrs = pod_cidrs(&context, &node);
                 stored = merged(stored, &node);
 
                 if own_part(&node, &stored) != accepted {
@@ -244,28 +244,28 @@ pub async fn run(shared: Arc<AgentContext>, node: Node, port: Option<u16>, shutd
                 }
 
                 if node.metadata.uid != dependents.uid {
-                    dependents = NodeTasks::start(&shared, &node, true, &shutdown);
+                    dependents = NodeTasks::start(&context, &node, true, &shutdown);
                     sent = None;
                 }
 
-                correct_volumes(&shared, &node).await;
-                offer_extended(&shared, &node).await;
-                label_handlers(&shared, &node).await;
+                correct_volumes(&context, &node).await;
+                offer_extended(&context, &node).await;
+                label_handlers(&context, &node).await;
             }
             Err(error) if is_not_found(&error) => sent = None,
             Err(error) => tracing::debug!(%error, "failed to read the node, retrying"),
         }
 
-        let observation = observe(&shared, port, (&mut conflist, &cidrs), is_ready(&stored)).await;
+        let observation = observe(&context, port, (&mut conflist, &cidrs), is_ready(&stored)).await;
         let now = observation.now;
-        let status = object::status(&shared.options, &shared.facts, &observation, &stored);
+        let status = object::status(&context.options, &context.facts, &observation, &stored);
         let due = sent.is_none_or(|sent| now.duration_since(sent) >= SEND_EVERY);
 
         if due || object::differs(&stored, &status) {
-            match send(&shared, &status).await {
+            match send(&context, &status).await {
                 Ok(node) => {
-                    announce(&shared, &node, &stored, &status);
-                    cidrs = pod_cidrs(&shared, &node);
+                    announce(&context, &node, &stored, &status);
+                    cidrs = pod_cidrs(&context, &node);
                     accepted = own_part(&node, &status);
                     stored = merged(status, &node);
                     sent = Some(now);
@@ -273,7 +273,7 @@ pub async fn run(shared: Arc<AgentContext>, node: Node, port: Option<u16>, shutd
                 // The object was deleted while the agent runs, so it is registered again.
                 Err(error) if is_not_found(&error) => {
                     tracing::warn!("the Node object was deleted, registering again");
-                    stored = register(&shared, port).await.status.unwrap_or_default();
+                    stored = register(&context, port).await.status.unwrap_or_default();
                     sent = None;
                 }
                 Err(error) => tracing::debug!(%error, "failed to update node status, retrying"),
@@ -296,13 +296,13 @@ pub async fn run(shared: Arc<AgentContext>, node: Node, port: Option<u16>, shutd
 }
 
 /// Makes the extended resources in the capacity allocatable. A failure is repeated with the next check.
-async fn offer_extended(shared: &AgentContext, node: &Node) {
-    let devices = shared.devices.counts();
+async fn offer_extended(context: &AgentContext, node: &Node) {
+    let devices = context.devices.counts();
     let changes = extended::allocatable_patch(node, |name| devices.iter().any(|(known, ..)| known == name));
 
     if !changes.is_empty()
         && let Err(error) = patch(
-            shared,
+            context,
             "status",
             PatchKind::Merge,
             &json!({"status": {"allocatable": changes}}),
@@ -314,8 +314,8 @@ async fn offer_extended(shared: &AgentContext, node: &Node) {
 }
 
 /// Labels the node with the handlers of its runtime, if that names them. A failure is repeated with the next check.
-async fn label_handlers(shared: &AgentContext, node: &Node) {
-    let known = shared
+async fn label_handlers(context: &AgentContext, node: &Node) {
+    let known = context
         .support
         .read()
         .expect("no panic while held")
@@ -329,7 +329,7 @@ async fn label_handlers(shared: &AgentContext, node: &Node) {
 
     if !changes.is_empty()
         && let Err(error) = patch(
-            shared,
+            context,
             "",
             PatchKind::Merge,
             &json!({"metadata": {"labels": changes}}),
@@ -406,9 +406,9 @@ fn own_part(node: &Node, own: &NodeStatus) -> NodeStatus {
     }
 }
 
-fn pod_cidrs(shared: &AgentContext, node: &Node) -> Vec<String> {
-    if !shared.options.pod_cidrs.is_empty() {
-        return shared.options.pod_cidrs.clone();
+fn pod_cidrs(context: &AgentContext, node: &Node) -> Vec<String> {
+    if !context.options.pod_cidrs.is_empty() {
+        return context.options.pod_cidrs.clone();
     }
 
     let spec = node.spec.clone().unwrap_or_default();
@@ -419,10 +419,10 @@ fn pod_cidrs(shared: &AgentContext, node: &Node) -> Vec<String> {
 }
 
 /// Sends the status. The API server replaces lists and merges conditions by type.
-async fn send(shared: &AgentContext, status: &NodeStatus) -> Result<Node, kube::Error> {
+async fn send(context: &AgentContext, status: &NodeStatus) -> Result<Node, kube::Error> {
     let mut status = json_tree::to_value(status).map_err(kube::Error::SerdeError)?;
 
-    if let (true, Some(status)) = (shared.options.has_cloud_provider, status.as_object_mut()) {
+    if let (true, Some(status)) = (context.options.has_cloud_provider, status.as_object_mut()) {
         status.remove("addresses");
     }
 
@@ -432,7 +432,7 @@ async fn send(shared: &AgentContext, status: &NodeStatus) -> Result<Node, kube::
     }
 
     patch(
-        shared,
+        context,
         "status",
         PatchKind::Strategic,
         &json!({ "status": status }),
@@ -448,12 +448,12 @@ fn is_ready(status: &NodeStatus) -> bool {
         .any(|condition| condition.type_ == "Ready" && condition.status == "True")
 }
 
-fn announce(shared: &AgentContext, node: &Node, old: &NodeStatus, new: &NodeStatus) {
-    let name = &shared.options.node_name;
+fn announce(context: &AgentContext, node: &Node, old: &NodeStatus, new: &NodeStatus) {
+    let name = &context.options.node_name;
 
     match (is_ready(old), is_ready(new)) {
         (false, true) => {
-            shared.recorder.node(
+            context.recorder.node(
                 node,
                 EventType::Normal,
                 "NodeReady",
@@ -463,7 +463,7 @@ fn announce(shared: &AgentContext, node: &Node, old: &NodeStatus, new: &NodeStat
         (true, false) => {
             let message = format!("Node {name} status is now: NodeNotReady");
 
-            shared
+            context
                 .recorder
                 .node(node, EventType::Normal, "NodeNotReady", message);
         }
@@ -473,15 +473,15 @@ fn announce(shared: &AgentContext, node: &Node, old: &NodeStatus, new: &NodeStat
 
 /// Observes the node. Writes the CNI configuration as soon as the pod ranges are known.
 async fn observe(
-    shared: &AgentContext,
+    context: &AgentContext,
     port: Option<u16>,
     (conflist, pod_cidrs): (&mut cni::CniConflist, &[String]),
     is_ready: bool,
 ) -> NodeObservation {
-    let options = &shared.options;
+    let options = &context.options;
     let mut not_ready = None;
 
-    let is_found = shared
+    let is_found = context
         .support
         .read()
         .expect("no panic while held")
@@ -507,23 +507,27 @@ async fn observe(
         not_ready = Some(format!("cannot write the CNI configuration: {error}"));
     }
 
-    match shared.runtime.status().await {
+    match context.runtime.status().await {
         Err(error) => not_ready = Some(format!("container runtime is down: {}", error.message)),
         Ok(status) => {
             let support = RuntimeSupport::of(&status);
             let complaint = complaint(&status.status.unwrap_or_default().conditions);
 
-            not_ready =
-                explained(complaint, &support.report, shared.options.cni_conf_dir.as_deref()).or(not_ready);
+            not_ready = explained(
+                complaint,
+                &support.report,
+                context.options.cni_conf_dir.as_deref(),
+            )
+            .or(not_ready);
 
-            *shared.support.write().expect("no panic while held") = support;
+            *context.support.write().expect("no panic while held") = support;
         }
     }
 
-    let not_ready = not_ready.or_else(|| stalled(shared.options.metrics.since_list()?));
-    let not_ready = not_ready.or_else(|| shared.options.host_check.as_ref()?.0(is_ready));
-    let version = shared.runtime.version().await.unwrap_or_default();
-    let node_pressure = shared.node_pressure.borrow().clone();
+    let not_ready = not_ready.or_else(|| stalled(context.options.metrics.since_list()?));
+    let not_ready = not_ready.or_else(|| context.options.host_check.as_ref()?.0(is_ready));
+    let version = context.runtime.version().await.unwrap_or_default();
+    let node_pressure = context.node_pressure.borrow().clone();
 
     NodeObservation {
         not_ready: not_ready.or_else(|| {
@@ -531,16 +535,16 @@ async fn observe(
                 .is_shutting_down
                 .then(|| "node is shutting down".to_owned())
         }),
-        devices: shared.devices.counts(),
+        devices: context.devices.counts(),
         pressure: node_pressure.conditions,
-        images: shared.runtime.images().await.unwrap_or_default(),
+        images: context.runtime.images().await.unwrap_or_default(),
         runtime_version: format!(
             "{}://{}",
             version.runtime_name,
             version.runtime_version.trim_start_matches('v')
         ),
         port,
-        support: shared.support.read().expect("no panic while held").clone(),
+        support: context.support.read().expect("no panic while held").clone(),
         now: Timestamp::now(),
     }
 }

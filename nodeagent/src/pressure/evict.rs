@@ -39,7 +39,7 @@ const SANDBOXES: &str = "io.containerd.grpc.v1.cri/sandboxes";
 type ObservedPod = (Arc<Pod>, Arc<RuntimePod>);
 
 struct Evictor<'a> {
-    shared: &'a Arc<AgentContext>,
+    context: &'a Arc<AgentContext>,
     pods: &'a PodTable,
     history: ThresholdHistory,
     images: ImageGarbageCollector,
@@ -47,14 +47,14 @@ struct Evictor<'a> {
 }
 
 /// Runs until it is dropped.
-pub async fn run(shared: &Arc<AgentContext>, pods: &PodTable) {
+pub async fn run(context: &Arc<AgentContext>, pods: &PodTable) {
     pods.listed().await;
-    tokio::join!(watch_levels(shared, pods), super::volumes::run(shared, pods));
+    tokio::join!(watch_levels(context, pods), super::volumes::run(context, pods));
 }
 
-async fn watch_levels(shared: &Arc<AgentContext>, pods: &PodTable) {
+async fn watch_levels(context: &Arc<AgentContext>, pods: &PodTable) {
     let mut guard = Evictor {
-        shared,
+        context,
         pods,
         history: ThresholdHistory::default(),
         images: ImageGarbageCollector::default(),
@@ -77,14 +77,14 @@ async fn watch_levels(shared: &Arc<AgentContext>, pods: &PodTable) {
 
 impl Evictor<'_> {
     async fn collect_by_threshold(&mut self) {
-        let disk = self.shared.runtime.image_disk().await.ok().flatten();
+        let disk = self.context.runtime.image_disk().await.ok().flatten();
         self.images_dir = disk.and_then(|disk| Some(disk.fs_id?.mountpoint.into()));
 
         self.images_dir
             .iter()
-            .for_each(|dir| self.shared.options.metrics.set_images_dir(dir));
+            .for_each(|dir| self.context.options.metrics.set_images_dir(dir));
 
-        let settings = &self.shared.options.kubelet;
+        let settings = &self.context.options.kubelet;
 
         let disk = self
             .images_dir
@@ -103,7 +103,7 @@ impl Evictor<'_> {
     /// Returns the bytes that were freed.
     async fn collect(&mut self, bytes: u64) -> u64 {
         self.images
-            .collect(self.shared, self.pods, bytes)
+            .collect(self.context, self.pods, bytes)
             .await
             .unwrap_or_else(|error| {
                 tracing::warn!(%error, "failed to remove unused images");
@@ -113,9 +113,9 @@ impl Evictor<'_> {
 
     fn warn(&self, reason: &str, message: String) {
         let mut node = Node::default();
-        node.metadata.name = Some(self.shared.options.node_name.clone());
+        node.metadata.name = Some(self.context.options.node_name.clone());
 
-        self.shared
+        self.context
             .recorder
             .node(&node, EventType::Warning, reason, message);
     }
@@ -166,10 +166,10 @@ impl Evictor<'_> {
                 ]);
             }
 
-            disk.available < room::STORE_BYTES || plan::is_short(&levels, &self.shared.options.kubelet)
+            disk.available < room::STORE_BYTES || plan::is_short(&levels, &self.context.options.kubelet)
         };
 
-        if let Err(error) = deleted::make_room(self.shared, "disk pressure", is_short).await {
+        if let Err(error) = deleted::make_room(self.context, "disk pressure", is_short).await {
             tracing::warn!(%error, "failed to remove the data of deleted volumes");
         }
     }
@@ -205,7 +205,7 @@ impl Evictor<'_> {
             return;
         };
 
-        let grace = breach.grace(&self.shared.options.kubelet);
+        let grace = breach.grace(&self.context.options.kubelet);
         let cause = EvictionCause::Shortage(breach.signal);
 
         self.evict(
@@ -226,7 +226,7 @@ impl Evictor<'_> {
             .images_dir
             .as_deref()
             .and_then(device)
-            .zip(device(&self.shared.options.pods_dir));
+            .zip(device(&self.context.options.pods_dir));
 
         plan::disks(signal, both.is_some_and(|(images, pods)| images != pods))
     }
@@ -251,7 +251,7 @@ impl Evictor<'_> {
                 .collect();
         }
 
-        let cgroups = &self.shared.cgroups;
+        let cgroups = &self.context.cgroups;
         let used = |path| self.in_cgroup(path, signal).unwrap_or(0);
 
         let of_pod = |(pod, observed): ObservedPod| {
@@ -269,14 +269,14 @@ impl Evictor<'_> {
     fn measure(&mut self) -> Option<ThresholdBreach> {
         let breach = self
             .history
-            .on_levels(&self.levels(), &self.shared.options.kubelet, Timestamp::now());
+            .on_levels(&self.levels(), &self.context.options.kubelet, Timestamp::now());
 
         let conditions = self.history.conditions();
 
-        if conditions != self.shared.node_pressure.borrow().conditions {
+        if conditions != self.context.node_pressure.borrow().conditions {
             tracing::warn!(?conditions, "resource pressure on the node changed");
 
-            self.shared
+            self.context
                 .node_pressure
                 .send_modify(|node_pressure| node_pressure.conditions = conditions);
         }
@@ -286,8 +286,8 @@ impl Evictor<'_> {
 
     fn levels(&self) -> SignalObservations {
         let mut levels = SignalObservations::new();
-        let facts = &self.shared.facts;
-        let of_pods = self.in_cgroup(self.shared.cgroups.all(), EvictionSignal::Memory);
+        let facts = &self.context.facts;
+        let of_pods = self.in_cgroup(self.context.cgroups.all(), EvictionSignal::Memory);
         let for_pods = facts.memory_bytes.saturating_sub(facts.reserved.memory_bytes);
         let memory = plan::memory_left(machine::available_memory(), for_pods, of_pods);
         levels.extend(memory.map(|available| (EvictionSignal::Memory, (available, facts.memory_bytes))));
@@ -298,7 +298,7 @@ impl Evictor<'_> {
 
         for (path, space, inodes) in [
             (
-                Some(&self.shared.options.pods_dir),
+                Some(&self.context.options.pods_dir),
                 EvictionSignal::NodeSpace,
                 EvictionSignal::NodeInodes,
             ),
@@ -323,7 +323,7 @@ impl Evictor<'_> {
 
     /// The memory or the number of tasks in a cgroup.
     fn in_cgroup(&self, path: Option<String>, signal: EvictionSignal) -> Option<u64> {
-        let locate = |controller: &str| self.shared.cgroups.directory(controller, path.as_ref()?);
+        let locate = |controller: &str| self.context.cgroups.directory(controller, path.as_ref()?);
 
         if signal == EvictionSignal::Pids {
             CgroupFiles(&locate).tasks()
@@ -348,11 +348,11 @@ impl Evictor<'_> {
             return Vec::new();
         }
 
-        let shared = Arc::clone(self.shared);
+        let context = Arc::clone(self.context);
 
-        let written = shared
+        let written = context
             .runtime
-            .written((NODE_LABEL.to_owned(), shared.options.node_name.clone()))
+            .written((NODE_LABEL.to_owned(), context.options.node_name.clone()))
             .await;
 
         let written = written.into_iter().flatten().map(|(id, usage)| {
@@ -369,7 +369,7 @@ impl Evictor<'_> {
 
         let read = move || {
             let meter = StorageMeter {
-                options: &shared.options,
+                options: &context.options,
                 written: &written.collect(),
                 sandboxes: sandboxes.as_deref(),
             };
@@ -391,13 +391,13 @@ impl Evictor<'_> {
 
             // What cannot be removed is tried again while the pressure lasts.
             for container in &observed.containers {
-                let _ = self.shared.runtime.remove_container(container.id.clone()).await;
+                let _ = self.context.runtime.remove_container(container.id.clone()).await;
             }
 
-            let shared = Arc::clone(self.shared);
+            let context = Arc::clone(self.context);
 
             let _ =
-                tokio::task::spawn_blocking(move || cleanup::remove_logs(&shared.options, spec::uid(&pod)))
+                tokio::task::spawn_blocking(move || cleanup::remove_logs(&context.options, spec::uid(&pod)))
                     .await;
         }
     }
@@ -416,9 +416,9 @@ impl Evictor<'_> {
             "evicting pod"
         );
 
-        self.shared.options.metrics.evicted(cause);
+        self.context.options.metrics.evicted(cause);
 
-        self.shared
+        self.context
             .recorder
             .annotated(pod, "Evicted", message.clone(), annotations);
 

@@ -28,15 +28,15 @@ impl ImageGarbageCollector {
     /// Frees `bytes` if it can, and removes the images that were unused for too long. Returns the bytes that it has freed.
     pub async fn collect(
         &mut self,
-        shared: &AgentContext,
+        context: &AgentContext,
         pods: &PodTable,
         bytes: u64,
     ) -> Result<u64, RuntimeError> {
-        let settings = &shared.options.kubelet;
+        let settings = &context.options.kubelet;
         let now = Timestamp::now();
-        let archives = shared.images.archives.outcome();
-        let images = shared.runtime.images().await?;
-        let mut needed = needed(shared, pods).await?;
+        let archives = context.images.archives.outcome();
+        let images = context.runtime.images().await?;
+        let mut needed = needed(context, pods).await?;
         needed.extend(archives.into_iter().flat_map(|known| known.ids.iter().cloned()));
         let unused = self.unused(images, &needed, settings, now);
 
@@ -45,7 +45,7 @@ impl ImageGarbageCollector {
             return Ok(0);
         }
 
-        Ok(remove(unused, bytes, |id| shared.runtime.remove_image(id)).await)
+        Ok(remove(unused, bytes, |id| context.runtime.remove_image(id)).await)
     }
 
     /// Returns the images that may be removed, those with the oldest last use first.
@@ -133,8 +133,8 @@ async fn remove<F: Future<Output = Result<(), RuntimeError>>>(
 }
 
 /// The ids of the images that containers have or that pods will need, and of the image of sandboxes.
-async fn needed(shared: &AgentContext, pods: &PodTable) -> Result<BTreeSet<String>, RuntimeError> {
-    let mut names: BTreeSet<String> = shared.runtime.pause_image().await?.into_iter().collect();
+async fn needed(context: &AgentContext, pods: &PodTable) -> Result<BTreeSet<String>, RuntimeError> {
+    let mut names: BTreeSet<String> = context.runtime.pause_image().await?.into_iter().collect();
 
     for (pod, observed) in pods.observed() {
         names.extend(
@@ -160,7 +160,7 @@ async fn needed(shared: &AgentContext, pods: &PodTable) -> Result<BTreeSet<Strin
     let mut ids = BTreeSet::new();
 
     for name in names {
-        ids.extend(shared.runtime.image(name).await?.map(|image| image.id));
+        ids.extend(context.runtime.image(name).await?.map(|image| image.id));
     }
 
     Ok(ids)

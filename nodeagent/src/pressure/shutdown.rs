@@ -22,17 +22,17 @@ const REPORT_MAX: Duration = Duration::from_secs(3);
 
 /// Waits until the host shuts down, and ends the pods with a controller, the critical ones last. The workers must be running.
 /// Returns the end of the grace period, if there is one.
-pub async fn end_pods(shared: &AgentContext, pods: &PodTable) -> Option<Instant> {
-    shared.options.host_stopping.cancelled().await;
-    let grace = Some(shared.options.kubelet.shutdown_grace_period.0).filter(|grace| grace.is_positive())?;
+pub async fn end_pods(context: &AgentContext, pods: &PodTable) -> Option<Instant> {
+    context.options.host_stopping.cancelled().await;
+    let grace = Some(context.options.kubelet.shutdown_grace_period.0).filter(|grace| grace.is_positive())?;
     let deadline = Instant::now() + grace.unsigned_abs();
     tracing::info!("host is shutting down, ending pods");
 
-    shared
+    context
         .node_pressure
         .send_modify(|node_pressure| node_pressure.is_shutting_down = true);
 
-    let settings = &shared.options.kubelet;
+    let settings = &context.options.kubelet;
     let last = settings.shutdown_grace_period_critical_pods.0;
 
     for (critical, time) in [(false, grace - last), (true, last)] {
@@ -72,7 +72,7 @@ pub async fn end_pods(shared: &AgentContext, pods: &PodTable) -> Option<Instant>
 }
 
 /// Stops the remaining containers until the deadline. The workers must have ended, or they would start them again.
-pub async fn stop_containers(shared: &AgentContext, pods: &PodTable, deadline: Instant) {
+pub async fn stop_containers(context: &AgentContext, pods: &PodTable, deadline: Instant) {
     let mut stops = Vec::new();
 
     for (pod, observed) in pods.observed() {
@@ -82,7 +82,7 @@ pub async fn stop_containers(shared: &AgentContext, pods: &PodTable, deadline: I
         stops.extend(
             observed
                 .running()
-                .map(|container| shared.runtime.stop_container(container.id.clone(), grace)),
+                .map(|container| context.runtime.stop_container(container.id.clone(), grace)),
         );
     }
 

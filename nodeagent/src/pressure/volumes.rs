@@ -56,15 +56,15 @@ struct Measurement {
 }
 
 struct VolumeUsageMonitor<'a> {
-    shared: &'a AgentContext,
+    context: &'a AgentContext,
     pods: &'a PodTable,
     measured: BTreeMap<Dataset, Measurement>,
 }
 
 /// Runs until it is dropped.
-pub(super) async fn run(shared: &AgentContext, pods: &PodTable) {
+pub(super) async fn run(context: &AgentContext, pods: &PodTable) {
     let mut census = VolumeUsageMonitor {
-        shared,
+        context,
         pods,
         measured: BTreeMap::new(),
     };
@@ -72,12 +72,12 @@ pub(super) async fn run(shared: &AgentContext, pods: &PodTable) {
     loop {
         census.round(|| false).await;
 
-        if !census.measured.values().any(|last| last.had_writers) || !room::is_shared(shared) {
+        if !census.measured.values().any(|last| last.had_writers) || !room::is_shared(context) {
             tokio::time::sleep(PAUSE).await;
             continue;
         }
 
-        let gauge = VolumeDiskMeter::new(shared).await;
+        let gauge = VolumeDiskMeter::new(context).await;
         let began = Instant::now();
 
         while began.elapsed() < ROUND {
@@ -139,7 +139,7 @@ impl VolumeUsageMonitor<'_> {
 
             if has_grown && !writers.is_empty() && is_short() {
                 // A failure is logged with the next check for pressure.
-                let _ = deleted::make_room(self.shared, "disk pressure", |_| is_short()).await;
+                let _ = deleted::make_room(self.context, "disk pressure", |_| is_short()).await;
 
                 writers
                     .iter()
@@ -157,7 +157,7 @@ impl VolumeUsageMonitor<'_> {
             .iter()
             .map(|(place, last)| (place.clone(), last.usage));
 
-        self.shared.options.metrics.sizes().set_volumes(uses.collect());
+        self.context.options.metrics.sizes().set_volumes(uses.collect());
     }
 
     fn writers(&self) -> BTreeMap<ClaimKey, Vec<Arc<Pod>>> {
@@ -186,7 +186,7 @@ impl VolumeUsageMonitor<'_> {
         let count = move || disk::count(&path, u64::MAX).unwrap_or_else(|(counted, _)| counted);
         let used = tokio::task::spawn_blocking(count).await.unwrap_or_default();
         let took = began.elapsed();
-        let answer = deleted::volume(self.shared, &place.volume).await;
+        let answer = deleted::volume(self.context, &place.volume).await;
         let is_known = answer.is_ok();
         let last = self.measured.remove(place);
 
@@ -235,7 +235,7 @@ impl VolumeUsageMonitor<'_> {
             );
 
             for pod in writers {
-                self.shared
+                self.context
                     .recorder
                     .pod(pod, EventType::Warning, "VolumeSizeExceeded", message.clone());
             }
@@ -258,12 +258,12 @@ impl VolumeUsageMonitor<'_> {
             "evicting pod"
         );
 
-        self.shared
+        self.context
             .options
             .metrics
             .evicted(EvictionCause::Shortage(EvictionSignal::NodeSpace));
 
-        self.shared
+        self.context
             .recorder
             .pod(pod, EventType::Warning, "Evicted", message.clone());
 

@@ -27,11 +27,11 @@ const IDS: &str = "csi.volume.kubernetes.io/nodeid";
 const LIMITS_EVERY: Duration = Duration::from_secs(2);
 
 /// Asks each driver for its volume limit as often as its CSIDriver says. Runs until it is dropped.
-pub async fn follow_limits(shared: &AgentContext) {
-    // A node without drivers needs no watch. The sender lives as long as `shared`.
+pub async fn follow_limits(context: &AgentContext) {
+    // A node without drivers needs no watch. The sender lives as long as `context`.
     let has_driver = |all: &Vec<RegisteredPlugin>| all.iter().any(|plugin| plugin.identity.kind == STORAGE);
 
-    shared
+    context
         .plugins
         .0
         .subscribe()
@@ -42,13 +42,13 @@ pub async fn follow_limits(shared: &AgentContext) {
 
     let drivers = Cache::<TypedObject<CSIDriver>>::new();
     let source = WatchSource::all(&ResourceType::of::<CSIDriver>());
-    let watch = drivers.follow(shared.objects.client().clone(), source, CancellationToken::new());
+    let watch = drivers.follow(context.objects.client().clone(), source, CancellationToken::new());
 
     let updates = async {
         let mut asked = BTreeMap::<String, Instant>::new();
 
         loop {
-            let mut plugins = shared.plugins.0.borrow().clone();
+            let mut plugins = context.plugins.0.borrow().clone();
             plugins.retain(|plugin| plugin.identity.kind == STORAGE);
             asked.retain(|name, _| plugins.iter().any(|plugin| plugin.identity.name == *name));
 
@@ -58,7 +58,7 @@ pub async fn follow_limits(shared: &AgentContext) {
                 let since = asked.entry(name.clone()).or_insert_with(Instant::now).elapsed();
 
                 if period.is_some_and(|seconds| seconds > 0 && since.as_secs() >= seconds.unsigned_abs()) {
-                    update_limit(shared, &name).await;
+                    update_limit(context, &name).await;
                     asked.insert(name, Instant::now());
                 }
             }
@@ -71,15 +71,15 @@ pub async fn follow_limits(shared: &AgentContext) {
 }
 
 /// Asks a driver for its volume limit, and writes it into the CSINode if it has changed.
-pub async fn update_limit(shared: &AgentContext, driver: &str) {
-    let Some(plugin) = shared.plugins.find(STORAGE, driver).await else {
+pub async fn update_limit(context: &AgentContext, driver: &str) {
+    let Some(plugin) = context.plugins.find(STORAGE, driver).await else {
         return;
     };
 
     let written = async {
         let facts = plugin.socket.call("/csi.v1.Node/NodeGetInfo", &()).await?;
 
-        write_limit(shared, driver, &facts)
+        write_limit(context, driver, &facts)
             .await
             .map_err(|error| error.to_string())
     };
@@ -93,12 +93,12 @@ pub async fn update_limit(shared: &AgentContext, driver: &str) {
     }
 }
 
-async fn write_limit(shared: &AgentContext, driver: &str, facts: &StorageNode) -> Result<(), kube::Error> {
-    let _guard = shared.locks.lock(IDS).await;
+async fn write_limit(context: &AgentContext, driver: &str, facts: &StorageNode) -> Result<(), kube::Error> {
+    let _guard = context.locks.lock(IDS).await;
     let resource = ResourceType::of::<CSINode>();
-    let name = shared.options.node_name.as_str();
+    let name = context.options.node_name.as_str();
 
-    let Some(stored) = shared.objects.tree(&resource, "", name).await? else {
+    let Some(stored) = context.objects.tree(&resource, "", name).await? else {
         return Ok(());
     };
 
@@ -118,7 +118,7 @@ async fn write_limit(shared: &AgentContext, driver: &str, facts: &StorageNode) -
 
     within(
         LONG,
-        shared
+        context
             .objects
             .client()
             .patch(&resource, ("", name, ""), PatchKind::Merge, &patch),
@@ -128,15 +128,15 @@ async fn write_limit(shared: &AgentContext, driver: &str, facts: &StorageNode) -
 }
 
 /// Adds all registered drivers again. The CSINode is deleted with the Node object.
-pub async fn restore(shared: &AgentContext) -> Result<(), String> {
-    let plugins = shared.plugins.0.borrow().clone();
+pub async fn restore(context: &AgentContext) -> Result<(), String> {
+    let plugins = context.plugins.0.borrow().clone();
     let mut result = Ok(());
 
     for plugin in plugins.iter().filter(|plugin| plugin.identity.kind == STORAGE) {
         let written = async {
             let facts = plugin.socket.call("/csi.v1.Node/NodeGetInfo", &()).await?;
 
-            set(shared, &plugin.identity.name, Some(facts))
+            set(context, &plugin.identity.name, Some(facts))
                 .await
                 .map_err(|error| error.to_string())
         };
@@ -149,16 +149,16 @@ pub async fn restore(shared: &AgentContext) -> Result<(), String> {
 
 /// Adds, replaces or removes a driver.
 pub(super) async fn set(
-    shared: &AgentContext,
+    context: &AgentContext,
     driver: &str,
     facts: Option<StorageNode>,
 ) -> Result<(), kube::Error> {
-    let _guard = shared.locks.lock(IDS).await;
-    let client = shared.objects.client();
-    let name = shared.options.node_name.as_str();
+    let _guard = context.locks.lock(IDS).await;
+    let client = context.objects.client();
+    let name = context.options.node_name.as_str();
     let nodes = ResourceType::of::<Node>();
     let resource = ResourceType::of::<CSINode>();
-    let stored = shared.objects.tree(&resource, "", name).await?;
+    let stored = context.objects.tree(&resource, "", name).await?;
 
     let old = stored
         .as_ref()

@@ -29,8 +29,8 @@ const RETRY_MAX: Duration = Duration::from_mins(2);
 const ABSENCE_MAX: Duration = Duration::from_secs(30);
 
 /// Runs until it is dropped.
-pub async fn run(shared: &AgentContext) {
-    let directory = shared.options.pods_dir.join(DIRECTORIES[0]);
+pub async fn run(context: &AgentContext) {
+    let directory = context.options.pods_dir.join(DIRECTORIES[0]);
     let mut known = BTreeMap::new();
     let mut followed = FuturesUnordered::new();
     let mut ticks = tokio::time::interval(SCAN_EVERY);
@@ -50,7 +50,7 @@ pub async fn run(shared: &AgentContext) {
                 .entry(socket)
                 .or_insert_with_key(|(path, _): &(PathBuf, _)| {
                     let removed = CancellationToken::new();
-                    followed.push(follow(shared, path.clone(), removed.clone()));
+                    followed.push(follow(context, path.clone(), removed.clone()));
                     removed.drop_guard()
                 });
         }
@@ -76,11 +76,11 @@ fn sockets(directory: &Path) -> Vec<(PathBuf, (i64, i64))> {
 }
 
 /// Keeps the plugin of one socket registered until the socket is `removed`.
-async fn follow(shared: &AgentContext, origin: PathBuf, removed: CancellationToken) {
+async fn follow(context: &AgentContext, origin: PathBuf, removed: CancellationToken) {
     let mut pause = SCAN_EVERY;
 
     let plugin = loop {
-        match removed.run_until_cancelled(register(shared, &origin)).await {
+        match removed.run_until_cancelled(register(context, &origin)).await {
             None => return,
             Some(Ok(plugin)) => break plugin,
             Some(Err(error)) => {
@@ -94,11 +94,11 @@ async fn follow(shared: &AgentContext, origin: PathBuf, removed: CancellationTok
 
     let Identity { kind, name, .. } = &plugin.identity;
     tracing::info!(kind, name, "plugin registered");
-    shared.plugins.0.send_modify(|all| all.push(plugin.clone()));
+    context.plugins.0.send_modify(|all| all.push(plugin.clone()));
 
     if kind == DEVICES {
         removed
-            .run_until_cancelled(shared.devices.follow(name, plugin.socket.clone()))
+            .run_until_cancelled(context.devices.follow(name, plugin.socket.clone()))
             .await;
     }
 
@@ -110,13 +110,13 @@ async fn follow(shared: &AgentContext, origin: PathBuf, removed: CancellationTok
             .any(|version| version == health::SERVICE)
     {
         removed
-            .run_until_cancelled(shared.plugins.health().follow(name, &plugin.socket.0))
+            .run_until_cancelled(context.plugins.health().follow(name, &plugin.socket.0))
             .await;
     }
 
     removed.cancelled().await;
 
-    shared.plugins.0.send_if_modified(|all| {
+    context.plugins.0.send_if_modified(|all| {
         all.extract_if(.., |other| other.origin == origin)
             .next()
             .is_some()
@@ -128,15 +128,15 @@ async fn follow(shared: &AgentContext, origin: PathBuf, removed: CancellationTok
         tokio::time::sleep(ABSENCE_MAX).await;
     }
 
-    while shared.plugins.find(kind, name).await.is_none()
-        && let Err(error) = withdraw(shared, &plugin.identity).await
+    while context.plugins.find(kind, name).await.is_none()
+        && let Err(error) = withdraw(context, &plugin.identity).await
     {
         tracing::warn!(name, %error, "failed to remove plugin from the API, retrying");
         tokio::time::sleep(ABSENCE_MAX).await;
     }
 }
 
-async fn register(shared: &AgentContext, origin: &Path) -> Result<RegisteredPlugin, String> {
+async fn register(context: &AgentContext, origin: &Path) -> Result<RegisteredPlugin, String> {
     let registrar = PluginSocket::at(origin);
 
     let identity: Identity = registrar
@@ -173,7 +173,7 @@ async fn register(shared: &AgentContext, origin: &Path) -> Result<RegisteredPlug
     } else if identity.kind == STORAGE {
         let node = socket.call("/csi.v1.Node/NodeGetInfo", &()).await?;
 
-        csi_node::set(shared, &identity.name, Some(node))
+        csi_node::set(context, &identity.name, Some(node))
             .await
             .map_err(|error| ::controller_runtime::failure::message(&error))?;
     }
@@ -197,15 +197,15 @@ async fn register(shared: &AgentContext, origin: &Path) -> Result<RegisteredPlug
 }
 
 /// Removes what the API says about a plugin on this node.
-async fn withdraw(shared: &AgentContext, plugin: &Identity) -> Result<(), kube::Error> {
+async fn withdraw(context: &AgentContext, plugin: &Identity) -> Result<(), kube::Error> {
     if plugin.kind == STORAGE {
-        csi_node::set(shared, &plugin.name, None).await?;
+        csi_node::set(context, &plugin.name, None).await?;
     }
 
     if plugin.kind == CLAIMS {
-        let client = shared.objects.client();
+        let client = context.objects.client();
         let slices = ResourceType::of::<ResourceSlice>();
-        let own = format!("spec.nodeName={}", shared.options.node_name);
+        let own = format!("spec.nodeName={}", context.options.node_name);
 
         for slice in client
             .list::<Value>(&slices, "", &[("fieldSelector", &own)])

@@ -50,9 +50,9 @@ pub async fn serve(
         .get(SERVER_HEADER)
         .and_then(|name| name.to_str().ok());
 
-    let peers = agent.shared.images.peers.as_ref();
+    let peers = agent.context.images.peers.as_ref();
 
-    let Some(peers) = peers.filter(|_| is_server && node == Some(&agent.shared.options.node_name)) else {
+    let Some(peers) = peers.filter(|_| is_server && node == Some(&agent.context.options.node_name)) else {
         return Err(HttpRefusal::new(
             StatusCode::FORBIDDEN,
             "only the servers of the cluster use the blobs of this node",

@@ -11,9 +11,9 @@ use super::reply;
 use crate::AgentOptions;
 
 pub async fn configz(State(agent): State<RunningAgent>) -> Response {
-    let mut all = configuration(&agent.shared.options);
+    let mut all = configuration(&agent.context.options);
 
-    for (name, value) in &agent.shared.options.kubelet.written {
+    for (name, value) in &agent.context.options.kubelet.written {
         // Flags may have replaced the value of the file. The sum of both reservations is shown as kubeReserved.
         if all.get(name).is_none() && name != "systemReserved" {
             all[name] = value.clone();

@@ -128,7 +128,7 @@ async fn stream_url(
     process: ExecTarget,
     wanted: RequestedStreams,
 ) -> Result<String, RuntimeError> {
-    let runtime = &agent.shared.runtime;
+    let runtime = &agent.context.runtime;
 
     let RequestedStreams {
         stdin,

@@ -11,7 +11,7 @@ use crate::volume_commands::VolumeCommandExecutor;
 /// The running agent, as handlers see it.
 #[derive(Clone)]
 pub struct RunningAgent {
-    pub shared: Arc<AgentContext>,
+    pub context: Arc<AgentContext>,
     pub pods: PodTable,
     pub orders: Arc<VolumeCommandExecutor>,
 }

@@ -29,7 +29,7 @@ pub async fn files(
     path: Option<Path<String>>,
 ) -> Result<Response, HttpRefusal> {
     let path = path.map(|Path(path)| path).unwrap_or_default();
-    let logs = agent.shared.options.logs_dir.clone();
+    let logs = agent.context.options.logs_dir.clone();
     let wanted = path.clone();
     let search = tokio::task::spawn_blocking(move || find(logs.parent().unwrap_or(&logs), &wanted));
 

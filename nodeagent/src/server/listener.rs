@@ -120,14 +120,18 @@ impl AgentServer {
     }
 
     /// Serves until `shutdown`.
-    pub async fn run(mut self, shared: Arc<AgentContext>, pods: PodTable, shutdown: CancellationToken) {
+    pub async fn run(mut self, context: Arc<AgentContext>, pods: PodTable, shutdown: CancellationToken) {
         let orders = Arc::new(VolumeCommandExecutor::new(
-            Arc::clone(&shared),
+            Arc::clone(&context),
             pods.clone(),
             shutdown.clone(),
         ));
 
-        let router = router::router(RunningAgent { shared, pods, orders });
+        let router = router::router(RunningAgent {
+            context,
+            pods,
+            orders,
+        });
         let anonymous = share_of_files(ANONYMOUS_MAX, 8);
         let authenticated = share_of_files(AUTHENTICATED_MAX, 4);
         let connections = ConnectionTracker::authenticating("node agent", anonymous, authenticated);

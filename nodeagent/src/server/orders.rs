@@ -25,7 +25,7 @@ pub async fn take(State(agent): State<RunningAgent>, request: Request) -> Result
         .get::<AuthenticatedClient>()
         .is_some_and(AuthenticatedClient::is_server);
 
-    if !is_server || !has(SERVER_HEADER, &agent.shared.options.node_name) {
+    if !is_server || !has(SERVER_HEADER, &agent.context.options.node_name) {
         return Err(HttpRefusal::new(
             StatusCode::FORBIDDEN,
             "only the servers of the cluster give orders to this node",

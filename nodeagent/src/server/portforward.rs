@@ -53,7 +53,7 @@ pub async fn port_forward(
         )));
     };
 
-    let url = agent.shared.runtime.port_forward_url(sandbox.id.clone()).await?;
+    let url = agent.context.runtime.port_forward_url(sandbox.id.clone()).await?;
 
     if !websocket::is_wanted(request.headers()) {
         return passthrough::ports(&url, request).await;

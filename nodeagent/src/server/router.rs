@@ -22,8 +22,8 @@ use crate::AgentMetrics;
 
 /// All paths, with upstream's names. A pod's uid in a path is accepted and ignored.
 pub fn router(agent: RunningAgent) -> Router {
-    let client = agent.shared.objects.client().clone();
-    let access = Arc::new(DelegatedAuth::new(client, &agent.shared.options.node_name));
+    let client = agent.context.objects.client().clone();
+    let access = Arc::new(DelegatedAuth::new(client, &agent.context.options.node_name));
 
     Router::new()
         .route("/healthz", any("ok"))
@@ -127,7 +127,7 @@ fn bearer_token(headers: &HeaderMap) -> Option<&str> {
 
 /// Passes on the new address of an API server. The client of the agent still verifies who answers there.
 async fn moved_server(State(agent): State<RunningAgent>, address: String) -> StatusCode {
-    match (&agent.shared.options.moved_server, address.parse()) {
+    match (&agent.context.options.moved_server, address.parse()) {
         (None, _) => StatusCode::NOT_FOUND,
         (Some(_), Err(_)) => StatusCode::BAD_REQUEST,
         (Some(told), Ok(address)) => {
@@ -139,15 +139,15 @@ async fn moved_server(State(agent): State<RunningAgent>, address: String) -> Sta
 
 async fn metrics(State(agent): State<RunningAgent>) -> Response {
     let mut text = MetricsPage::default();
-    agent.shared.options.metrics.write(&mut text);
+    agent.context.options.metrics.write(&mut text);
     stats::write_volumes(&agent, &mut text).await;
-    process_metrics::write(&agent.shared.options.version, &mut text);
+    process_metrics::write(&agent.context.options.version, &mut text);
     page(text)
 }
 
 async fn probes(State(agent): State<RunningAgent>) -> Response {
     let mut text = MetricsPage::default();
-    agent.shared.options.metrics.write_probes(&mut text);
+    agent.context.options.metrics.write_probes(&mut text);
     page(text)
 }
 
@@ -161,7 +161,7 @@ async fn resources(State(agent): State<RunningAgent>) -> Response {
 
 /// Writes a page that reads many files.
 async fn measured(agent: RunningAgent, write: fn(&AgentMetrics, &mut MetricsPage)) -> Response {
-    let metrics = agent.shared.options.metrics.clone();
+    let metrics = agent.context.options.metrics.clone();
 
     let written = tokio::task::spawn_blocking(move || {
         let mut text = MetricsPage::default();

@@ -54,21 +54,21 @@ const FAMILIES: [(&str, &str, VolumeMetricFn); 6] = [
 /// Returns the usage of the node and its pods. `only_cpu_and_memory=true` leaves out what takes longer to read, and
 /// `only_node=true` the pods.
 pub async fn summary(State(agent): State<RunningAgent>, query: AgentQuery) -> Result<Response, HttpRefusal> {
-    let shared = agent.shared;
+    let context = agent.context;
     let with_pods = query.get("only_node") != Some("true");
 
     if with_pods {
-        shared.options.metrics.measure_pods().await;
+        context.options.metrics.measure_pods().await;
     }
 
     let images = match query.get("only_cpu_and_memory") {
         Some("true") => None,
-        _ => Some(images(&shared).await?),
+        _ => Some(images(&context).await?),
     };
 
     let read = tokio::task::spawn_blocking(move || {
-        let options = &shared.options;
-        let memory = shared.facts.memory_bytes;
+        let options = &context.options;
+        let memory = context.facts.memory_bytes;
 
         let details = images.map(|images| SummaryDetails {
             images,
@@ -100,15 +100,15 @@ pub async fn write_volumes(agent: &RunningAgent, text: &mut MetricsPage) {
         .into_iter()
         .filter(|(_, observed)| observed.running().next().is_some());
 
-    let shared = Arc::clone(&agent.shared);
+    let context = Arc::clone(&agent.context);
     let pods: Vec<_> = running.map(|(pod, _)| pod).collect();
 
     let read = async {
         // At most one thread waits for a file server.
-        let guard = agent.shared.locks.lock("volume-stats").await;
+        let guard = agent.context.locks.lock("volume-stats").await;
 
         guard
-            .run_to_end(async { tokio::task::spawn_blocking(move || claims(&shared, &pods)).await })
+            .run_to_end(async { tokio::task::spawn_blocking(move || claims(&context, &pods)).await })
             .await
     };
 
@@ -127,11 +127,11 @@ pub async fn write_volumes(agent: &RunningAgent, text: &mut MetricsPage) {
 }
 
 /// The figures of each claim, by its labels. A volume without figures of its own has those of its file system.
-fn claims(shared: &AgentContext, pods: &[Arc<Pod>]) -> BTreeMap<String, FsStats> {
+fn claims(context: &AgentContext, pods: &[Arc<Pod>]) -> BTreeMap<String, FsStats> {
     let mut claims = BTreeMap::new();
 
     for pod in pods {
-        let pod_dir = shared.options.pod_dir(spec::uid(pod));
+        let pod_dir = context.options.pod_dir(spec::uid(pod));
 
         let is_claim =
             |volume: &&Volume| volume.persistent_volume_claim.is_some() || volume.ephemeral.is_some();
@@ -141,7 +141,7 @@ fn claims(shared: &AgentContext, pods: &[Arc<Pod>]) -> BTreeMap<String, FsStats>
                 continue;
             };
 
-            let metrics = &shared.options.metrics;
+            let metrics = &context.options.metrics;
 
             let figures =
                 summary::known_figures((metrics.sizes(), metrics.mounted()), &pod_dir, volume, &path);
@@ -161,14 +161,14 @@ fn claims(shared: &AgentContext, pods: &[Arc<Pod>]) -> BTreeMap<String, FsStats>
 }
 
 /// Asks the runtime about disks.
-async fn images(shared: &AgentContext) -> Result<ImageFsStats, RuntimeError> {
+async fn images(context: &AgentContext) -> Result<ImageFsStats, RuntimeError> {
     let size = |usage: &proto::cri::FilesystemUsage| DiskUsage {
         bytes: usage.used_bytes.map(|bytes| bytes.value).unwrap_or_default(),
         inodes: usage.inodes_used.map(|inodes| inodes.value).unwrap_or_default(),
     };
 
-    let label = (NODE_LABEL.to_owned(), shared.options.node_name.clone());
-    let (disk, written) = tokio::try_join!(shared.runtime.image_disk(), shared.runtime.written(label))?;
+    let label = (NODE_LABEL.to_owned(), context.options.node_name.clone());
+    let (disk, written) = tokio::try_join!(context.runtime.image_disk(), context.runtime.written(label))?;
     let disk = disk.unwrap_or_default();
 
     Ok(ImageFsStats {

@@ -127,7 +127,7 @@ fn plan(view: &MirrorView) -> Vec<MirrorAction> {
 }
 
 /// Keeps the objects in the API up to date until `shutdown`.
-pub async fn run(shared: Arc<AgentContext>, views: SharedMirrorView, shutdown: CancellationToken) {
+pub async fn run(context: Arc<AgentContext>, views: SharedMirrorView, shutdown: CancellationToken) {
     let mut changes = views.0.subscribe();
 
     loop {
@@ -135,7 +135,7 @@ pub async fn run(shared: Arc<AgentContext>, views: SharedMirrorView, shutdown: C
         let is_done = actions.is_empty();
 
         for action in actions {
-            if let Err(error) = request::within(request::LONG, execute(&shared, &action)).await {
+            if let Err(error) = request::within(request::LONG, execute(&context, &action)).await {
                 tracing::debug!(%error, ?action, "failed to show a static pod in the API, retrying");
             }
         }
@@ -148,14 +148,14 @@ pub async fn run(shared: Arc<AgentContext>, views: SharedMirrorView, shutdown: C
     }
 }
 
-async fn execute(shared: &AgentContext, action: &MirrorAction) -> Result<(), kube::Error> {
-    let client = shared.objects.client();
+async fn execute(context: &AgentContext, action: &MirrorAction) -> Result<(), kube::Error> {
+    let client = context.objects.client();
     let pods = ResourceType::of::<Pod>();
 
     match action {
         MirrorAction::Create(pod) => {
             let node: Node = client
-                .get(&ResourceType::of::<Node>(), "", &shared.options.node_name)
+                .get(&ResourceType::of::<Node>(), "", &context.options.node_name)
                 .await?;
 
             let object = object(pod, &node).map_err(kube::Error::SerdeError)?;

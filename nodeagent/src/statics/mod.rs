@@ -26,18 +26,22 @@ pub struct Files(watch::Receiver<Option<Pods>>, watch::Receiver<Pods>);
 
 impl Files {
     /// Follows the directory in the settings until `shutdown`.
-    pub fn follow(shared: &AgentContext, added: watch::Receiver<Pods>, shutdown: &CancellationToken) -> Self {
-        let Some(path) = shared.options.kubelet.static_pod_path.clone() else {
+    pub fn follow(
+        context: &AgentContext,
+        added: watch::Receiver<Pods>,
+        shutdown: &CancellationToken,
+    ) -> Self {
+        let Some(path) = context.options.kubelet.static_pod_path.clone() else {
             return Files(watch::channel(Some(Pods::new())).1, added);
         };
 
         let (sender, receiver) = watch::channel(None);
-        let node = shared.options.node_name.clone();
+        let node = context.options.node_name.clone();
 
         tokio::spawn(folder::follow(
             path,
             node,
-            shared.pod_rules,
+            context.pod_rules,
             sender,
             shutdown.clone(),
         ));
