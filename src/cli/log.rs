@@ -11,7 +11,7 @@ use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
 
 /// The crates of this project, as targets of log messages. A filter matches the beginning of a target, so `kontiki` also selects
 /// the crates in `ops/`, whose names begin with it.
-const OWN: [&str; 28] = [
+const OWN: [&str; 29] = [
     "kontiki",
     "access",
     "acme",
@@ -20,9 +20,11 @@ const OWN: [&str; 28] = [
     "apiserver",
     "cel_k8s",
     "command",
+    "controller_runtime",
     "controllers",
     "cron",
     "dialer",
+    "durable",
     "json_tree",
     "k8s",
     "kinds",
@@ -36,7 +38,6 @@ const OWN: [&str; 28] = [
     "raft_store",
     "restoration",
     "restore_plan",
-    "runtime",
     "schema",
     "values",
     "volume_data",
