@@ -1,5 +1,7 @@
 #!/usr/bin/env python3
-"""Converts between the corpus of a fuzz target and the single files that libFuzzer uses. src/corpus.rs describes the format.
+"""Converts between the corpus of a fuzz target and the single files that libFuzzer uses.
+
+src/corpus.rs describes the format.
 
 packed.py unpack TARGET DIRECTORY   writes all inputs of the target into the directory
 packed.py pack TARGET FILE...       adds the files to the generated inputs of the target
