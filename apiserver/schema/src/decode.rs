@@ -206,6 +206,12 @@ pub fn yaml(bytes: &[u8]) -> Result<(Tree, Vec<String>), DecodeError> {
     yaml::read(bytes).map_err(DecodeError::Syntax)
 }
 
+/// Returns the line of the syntax error in a text that [`yaml`] has refused. This is for a file with secrets, which the message of
+/// the parser may quote.
+pub fn yaml_error_line(bytes: &[u8]) -> Option<usize> {
+    yaml::error_line(bytes)
+}
+
 /// The warnings that stand for one error of strict decoding. That of [`yaml`] has a line for each duplicate key.
 pub fn warnings(strict: &str) -> impl Iterator<Item = &str> {
     strict

@@ -21,13 +21,8 @@ const EXCESSIVE_ALIASING: &str = "yaml: document contains excessive aliasing";
 /// Reads the first document. The list contains at most one error, which covers all duplicate keys.
 pub(super) fn read(bytes: &[u8]) -> Result<(Tree, Vec<String>), String> {
     let text = std::str::from_utf8(bytes).map_err(|_| "yaml: invalid leading UTF-8 octet".to_owned())?;
-    let mut options = Options::default();
-
-    // Another crate in the build may enable the parser's support for comments, which has a limit.
-    options.set_emit_comments(false);
-
     let mut reader = YamlReader {
-        parser: Parser::new_from_str_with_options(text.strip_prefix('\u{feff}').unwrap_or(text), options),
+        parser: parser(text),
         anchors: HashMap::new(),
         document: TreeBudget::new(DOCUMENT),
         anchored: TreeBudget::new(GROWTH),
@@ -47,6 +42,28 @@ pub(super) fn read(bytes: &[u8]) -> Result<(Tree, Vec<String>), String> {
             vec![complaint]
         },
     ))
+}
+
+/// Returns the line of the first syntax error. As in Go's messages, the first line is never named.
+pub(super) fn error_line(bytes: &[u8]) -> Option<usize> {
+    let mut parser = parser(std::str::from_utf8(bytes).ok()?);
+
+    loop {
+        match parser.next_event()? {
+            Ok((Event::DocumentEnd | Event::StreamEnd, _)) => return None,
+            Ok(_) => {}
+            Err(error) => return Some(error.marker().line()).filter(|line| *line > 1),
+        }
+    }
+}
+
+fn parser(text: &str) -> Parser<'_, granit_parser::StrInput<'_>> {
+    let mut options = Options::default();
+
+    // Another crate in the build may enable the parser's support for comments, which has a limit.
+    options.set_emit_comments(false);
+
+    Parser::new_from_str_with_options(text.strip_prefix('\u{feff}').unwrap_or(text), options)
 }
 
 struct YamlReader<'a> {

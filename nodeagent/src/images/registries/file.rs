@@ -20,7 +20,7 @@ const KEYS: &str = "mirrors{*{endpoint rewrite}} auths{*{username password auth 
 impl RegistriesConfig {
     /// Reads the text of a file. Relative paths in it start at `folder`.
     pub fn parse(text: &[u8], folder: &Path) -> Result<Self, String> {
-        let (tree, duplicates) = schema::decode::yaml(text).map_err(|error| position(&error.to_string()))?;
+        let (tree, duplicates) = schema::decode::yaml(text).map_err(|_| syntax_error(text))?;
 
         if !duplicates.is_empty() {
             return Err(duplicates.join(", "));
@@ -85,16 +85,10 @@ impl RegistriesConfig {
 }
 
 /// Keeps only the line of a syntax error, because the parser may quote the text.
-fn position(error: &str) -> String {
-    let rest = error.split_once("line ").map_or("", |(_, rest)| rest);
-
-    match rest
-        .split(|letter: char| !letter.is_ascii_digit())
-        .next()
-        .unwrap_or_default()
-    {
-        "" => "it is not valid YAML".to_owned(),
-        line => format!("it is not valid YAML near line {line}"),
+fn syntax_error(text: &[u8]) -> String {
+    match schema::decode::yaml_error_line(text) {
+        Some(line) => format!("it is not valid YAML near line {line}"),
+        None => "it is not valid YAML".to_owned(),
     }
 }
 
