@@ -71,6 +71,11 @@ impl DatasetLineage {
             former: former(volume),
         })
     }
+
+    /// Whether the volume may have dropped the oldest of its former datasets.
+    pub fn is_full(&self) -> bool {
+        self.former.len() >= FORMER_MAX
+    }
 }
 
 /// Adds the newest of the former datasets to a volume.
@@ -90,7 +95,7 @@ fn former(volume: &Value) -> Vec<FormerDataset> {
         .unwrap_or_default()
 }
 
-/// The value of [`DATASETS`] for datasets with the times of their last changes, the newest first.
+/// The value of [`DATASETS`] for datasets with the times of their last changes. It has room only for the first ones.
 pub fn listing<'a>(kept: impl Iterator<Item = (&'a Dataset, Timestamp)>) -> Option<String> {
     let item = |(place, changed): (&Dataset, Timestamp)| {
         format!("{}={}", place.directory(), changed.as_millisecond())

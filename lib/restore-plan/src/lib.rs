@@ -12,6 +12,7 @@
 //! |---|---|
 //! | `objects`, `volumes`, `images` | the choice for each kind of part |
 //! | `backups`, `groups` | which backups of a volume count for a moment, and which volumes must show one instant |
+//! | `undo` | the data that an undo gives back, and when it is refused |
 //! | `report` | a plan as all commands print it |
 //!
 //! The crate `restoration` decides how each object of the chosen state comes back.
@@ -23,6 +24,7 @@ mod objects;
 mod report;
 #[cfg(test)]
 mod tests;
+mod undo;
 mod volumes;
 
 use jiff::Timestamp;
@@ -33,6 +35,7 @@ pub use groups::{groups, linked};
 pub use images::{BlobLocation, ImageChoice, ImageObstacle, ImageStates};
 pub use objects::{ObjectSource, ObjectsAtRevision};
 pub use report::RestoreReportRow;
+pub use undo::{UndoObstacle, UndoRefusal, is_undo, lineage_for_undo, undo_refusal};
 pub use volumes::{CurrentVolume, DataChoice, HeldDataset, VolumeStates};
 
 /// What a user has asked for.
@@ -113,7 +116,7 @@ pub fn plan(request: &RestoreRequest, inventory: &RestoreInventory) -> RestorePl
     let mut all_volumes = inventory.volumes.iter().flatten();
 
     let is_undo = request.command == RestoreCommand::RestoreData
-        && all_volumes.any(|volume| volume.undone(request.moment).is_some());
+        && all_volumes.any(|volume| is_undo(volume, request.moment));
 
     let objects = objects::choose(&inventory.objects);
 
@@ -121,7 +124,12 @@ pub fn plan(request: &RestoreRequest, inventory: &RestoreInventory) -> RestorePl
     let mut volumes = Vec::new();
 
     for group in &inventory.volumes {
-        let choices = volumes::choose(request, group, is_undo);
+        let choices = if is_undo {
+            undo::choose(group, request.moment)
+        } else {
+            volumes::choose(request, group)
+        };
+
         assert_eq!(choices.len(), group.len(), "each volume has one choice");
 
         for (volume, choice) in group.iter().zip(choices) {

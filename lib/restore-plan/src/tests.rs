@@ -1,6 +1,7 @@
 //! Cases for the volumes of one pod and for named backups. `operator` plays random histories of one volume.
 
 mod operator;
+mod undo;
 mod world;
 
 use api_objects::ids::{DatasetId, SnapshotId, VolumeName};
@@ -211,10 +212,10 @@ fn the_volumes_of_a_pod_show_one_instant() {
             "Kept Left",
         ),
         (
-            "an undo comes too late",
+            "an undo never takes a backup",
             vec![JointBackupAt(1), Replaced, HeldChangedAt(6)],
             vec![JointBackupAt(1), Replaced],
-            "1 1",
+            "Kept Nothing",
         ),
     ] {
         let moment = RestorePoint {

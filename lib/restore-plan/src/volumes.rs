@@ -27,7 +27,7 @@ pub struct VolumeStates {
     pub claim: String,
     /// The name of that volume.
     pub name: VolumeName,
-    /// Its datasets until the moment. Without them, only backups count.
+    /// Its datasets until the moment, or the result of [`crate::lineage_for_undo`]. Without them, only backups count.
     pub then: Option<DatasetLineage>,
     /// What the claim has now.
     pub present: CurrentVolume,
@@ -100,21 +100,12 @@ pub enum DataChoice {
 /// The times whose data a later restore has discarded, each from after its first instant up to its second.
 struct DiscardedIntervals(Vec<(Timestamp, Timestamp)>);
 
-pub(crate) fn choose(request: &RestoreRequest, group: &[VolumeStates], is_undo: bool) -> Vec<DataChoice> {
+pub(crate) fn choose(request: &RestoreRequest, group: &[VolumeStates]) -> Vec<DataChoice> {
     if !matches!(
         request.command,
         RestoreCommand::RestoreData | RestoreCommand::Recover
     ) {
         return group.iter().map(VolumeStates::left).collect();
-    }
-
-    if is_undo
-        && let Some(undone) = group
-            .iter()
-            .map(|one| one.before_restore(request.moment))
-            .collect()
-    {
-        return undone;
     }
 
     let bound = request.bound_on_nodes();
@@ -249,16 +240,7 @@ impl VolumeStates {
             .filter(|at| named == *at || former.iter().any(|former| former.at == **at))
     }
 
-    pub(crate) fn undone(&self, moment: RestorePoint) -> Option<&FormerDataset> {
-        let revision = moment.revision.filter(|_| moment.named.is_none())?;
-
-        self.lineage()?
-            .former
-            .iter()
-            .find(|former| former.undo_revision == Some(revision))
-    }
-
-    fn lineage(&self) -> Option<&DatasetLineage> {
+    pub(crate) fn lineage(&self) -> Option<&DatasetLineage> {
         match &self.present {
             CurrentVolume::Same(lineage) | CurrentVolume::Deleted(lineage) => Some(lineage),
             CurrentVolume::Other => None,
@@ -271,7 +253,7 @@ impl VolumeStates {
             .filter(|_| matches!(self.present, CurrentVolume::Same(_)))
     }
 
-    fn held(&self, at: &HostDataset) -> Option<&HeldDataset> {
+    pub(crate) fn held(&self, at: &HostDataset) -> Option<&HeldDataset> {
         // The directory of a volume of the type hostPath can only be named again, on its own node.
         let is_usable =
             at.dataset_id.is_some() || self.lineage().is_some_and(|now| now.named.host == at.host);
@@ -279,7 +261,7 @@ impl VolumeStates {
     }
 
     /// An earlier version of a volume would name the dataset from before a move, so the last one counts.
-    fn left(&self) -> DataChoice {
+    pub(crate) fn left(&self) -> DataChoice {
         let Some(DatasetLineage { named, .. }) = self.lineage() else {
             return DataChoice::Nothing;
         };
@@ -288,25 +270,6 @@ impl VolumeStates {
             at: named.clone(),
             changed: self.held(named).and_then(|held| held.changed),
         }
-    }
-
-    /// An undo takes the replaced dataset with all its changes, because the pods kept writing to it until they were stopped.
-    /// `None` if its node no longer has it.
-    fn before_restore(&self, moment: RestorePoint) -> Option<DataChoice> {
-        let is_replaced = |former: &&FormerDataset| self.lineage().is_some_and(|now| now.named != former.at);
-
-        let Some(former) = self.undone(moment).filter(is_replaced) else {
-            return Some(self.left());
-        };
-
-        // After an earlier undo, the volume has had this dataset again.
-        let last = self.lineage()?.former.iter().find(|last| last.at == former.at)?;
-
-        Some(DataChoice::Kept {
-            at: former.at.clone(),
-            changed: self.held(&former.at)?.changed,
-            time: last.until,
-        })
     }
 
     /// The latest state up to `bound` among the datasets.
