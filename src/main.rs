@@ -25,8 +25,10 @@ enum FailureFormat {
 fn main() -> ExitCode {
     // A worker limits its own memory and threads, so nothing else may have started.
     let subcommand = std::env::args_os().nth(1);
-    if subcommand.is_some_and(|word| word == volume_data::worker::COMMAND) {
-        return volume_data::worker::main();
+    match subcommand.as_ref().and_then(|word| word.to_str()) {
+        Some(volume_data::worker::COMMAND) => return volume_data::worker::main(),
+        Some(netproxy::held_sockets::QUESTION) => return ExitCode::SUCCESS,
+        _ => netproxy::held_sockets::adopt(),
     }
 
     // The programs of envtest are links to this one.

@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use controller_runtime::{CacheChange, Client, ObjectMetadata, ObjectView, ResourceType, WatchSource};
 use serde::Deserialize;
 use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
 
 use crate::compile::nftables::{POD_SET, TABLE, syntax};
 use crate::kernel::Nft;
@@ -36,6 +37,7 @@ struct ForeignPodsInner {
     wanted: watch::Sender<BTreeSet<IpAddr>>,
     /// What the kernel has.
     applied: watch::Sender<BTreeSet<IpAddr>>,
+    listed: CancellationToken,
 }
 
 /// What is known about the pods of the node, by their uids.
@@ -71,6 +73,7 @@ impl ForeignPods {
             by_pod: Mutex::default(),
             wanted: watch::Sender::default(),
             applied: watch::Sender::default(),
+            listed: CancellationToken::new(),
         }))
     }
 
@@ -89,6 +92,11 @@ impl ForeignPods {
 
     pub(crate) fn contains(&self, address: IpAddr) -> bool {
         self.0.wanted.borrow().contains(&address)
+    }
+
+    /// Waits until the pods that existed at the start are known.
+    pub(crate) async fn listed(&self) {
+        self.0.listed.cancelled().await;
     }
 
     /// Follows the pods of a node. Never returns.
@@ -112,6 +120,7 @@ impl ForeignPods {
                 .map(|pod| (pod.metadata.uid.clone(), pod.addresses.clone()));
 
             self.update(|by_pod| by_pod.list(listed.collect(), Instant::now()));
+            self.0.listed.cancel();
 
             // Started pods also expire without a change.
             let _ = tokio::time::timeout(UNLISTED_MAX, caches.changed()).await;

@@ -11,7 +11,7 @@ use controller_runtime::panics::{self, Quarantine};
 use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 
-use crate::dns::{self, DnsResolver, DnsZone};
+use crate::dns::{self, DnsResolver};
 use crate::model::{self, Frontend, LocalHost, NamespaceBudgets, ServiceExposure, ServiceId, ServiceModel};
 use crate::node_addresses::NodeAddresses;
 
@@ -75,7 +75,7 @@ impl ProxyInputs {
     /// Declares that all existing objects have been added, so that the resolver knows which names do not exist.
     pub fn complete(&mut self) {
         if !self.is_complete {
-            self.resolver.update(DnsZone::complete);
+            self.resolver.complete_zone();
             self.is_complete = true;
         }
     }
@@ -139,9 +139,16 @@ impl ProxyInputs {
     /// Follows the addresses of all nodes.
     pub fn set_node_addresses(&mut self, key: &ObjectKey, node: Option<&NodeAddresses>) {
         let addresses = node.map(NodeAddresses::all).unwrap_or_default();
+        let resolver = node.map(NodeAddresses::resolver);
+        self.resolver.nodes.set(&key.name, resolver);
 
         self.changed
             .extend(self.state.set_node_addresses(&key.name, addresses));
+    }
+
+    /// Tells the fallback of the resolver to add its rules again.
+    pub fn note_replaced_table(&self) {
+        self.resolver.nodes.table_replaced.notify_one();
     }
 
     pub fn set_local_host(&mut self, host: LocalHost) {
@@ -313,6 +320,7 @@ mod tests {
     use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
     use super::*;
+    use crate::dns::DnsZone;
     use crate::model::FrontendBackends;
 
     fn service() -> Service {

@@ -13,6 +13,7 @@
 //! | Module | Responsibility |
 //! |---|---|
 //! | [`dns`] | answers queries for the names of Services |
+//! | [`dns_fallback`] | lets other nodes answer them while this process is down |
 //! | [`routes`] | connects the pods of different nodes |
 //! | [`host`] | prepares the kernel and the firewall, and decides whether a fault makes the node NotReady |
 //! | [`policy`] | enforces NetworkPolicies |
@@ -28,6 +29,7 @@
 //! | [`shares`] | divides memory, slots and threads among namespaces and clients |
 //! | [`challenges`] | passes the challenges of ACME from the leader to the ingress proxies |
 //! | [`listen`] | listens on ports that another program of the host may have |
+//! | [`held_sockets`] | lets systemd hold sockets during a restart |
 //! | [`problems`] | records the failures that last, for `kontiki status` |
 //!
 //! *Invariant:* `model` and `diff` do not depend on how the kernel is programmed; `compile`, `model` and `diff` are pure.
@@ -40,8 +42,10 @@ pub mod challenges;
 pub mod compile;
 pub mod diff;
 pub mod dns;
+pub mod dns_fallback;
 mod foreign;
 mod health;
+pub mod held_sockets;
 pub mod host;
 mod inputs;
 pub mod kernel;

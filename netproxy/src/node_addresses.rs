@@ -1,4 +1,4 @@
-//! A Node object of which only the addresses are decoded. The proxy watches all nodes, and most of each is its list of images.
+//! A Node object of which only the addresses, ranges and conditions are decoded. The proxy watches all nodes, and most of each is its list of images.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -8,6 +8,10 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::{ClusterResourceScope, Metadata, Resource};
 use serde::Deserialize;
 
+use crate::dns_fallback::ResolverNode;
+use crate::model::IpRange;
+use crate::routes::WIREGUARD_KEY;
+
 /// A node reports its addresses itself, and every other node keeps them.
 const ADDRESSES_MAX: usize = 64;
 
@@ -15,12 +19,28 @@ const ADDRESSES_MAX: usize = 64;
 #[serde(default)]
 pub struct NodeAddresses {
     metadata: ObjectMeta,
+    spec: NodeSpec,
     status: NodeStatus,
+}
+
+#[derive(Debug, Default, Deserialize)]
+struct NodeSpec {
+    #[serde(rename = "podCIDRs")]
+    pod_cidrs: Option<Vec<String>>,
 }
 
 #[derive(Debug, Default, Deserialize)]
 struct NodeStatus {
     addresses: Option<Vec<NodeAddress>>,
+    conditions: Option<Vec<NodeCondition>>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct NodeCondition {
+    #[serde(rename = "type")]
+    kind: String,
+    status: String,
 }
 
 impl NodeAddresses {
@@ -32,6 +52,24 @@ impl NodeAddresses {
             .filter_map(|entry| entry.address.parse().ok())
             .take(ADDRESSES_MAX)
             .collect()
+    }
+
+    pub fn resolver(&self) -> ResolverNode {
+        let entries = self.status.addresses.iter().flatten();
+        let ranges = self.spec.pod_cidrs.iter().flatten();
+        let mut conditions = self.status.conditions.iter().flatten();
+        let annotations = self.metadata.annotations.as_ref();
+
+        ResolverNode {
+            internal_addresses: entries
+                .filter(|entry| entry.type_ == "InternalIP")
+                .filter_map(|entry| entry.address.parse().ok())
+                .take(ADDRESSES_MAX)
+                .collect(),
+            pod_ranges: ranges.filter_map(|range| IpRange::parse(range)).collect(),
+            is_ready: conditions.any(|condition| condition.kind == "Ready" && condition.status == "True"),
+            encrypts: annotations.is_some_and(|annotations| annotations.contains_key(WIREGUARD_KEY)),
+        }
     }
 }
 

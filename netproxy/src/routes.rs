@@ -39,7 +39,7 @@ use crate::kernel::{Nft, TableMonitor};
 use crate::model::{IpFamily, IpRange};
 pub(crate) use masquerade::TABLE as MASQUERADE_TABLE;
 use overlay::{VxlanEntry, VxlanOverlay};
-pub(crate) use reach::NETWORKS;
+pub(crate) use reach::{KEY as WIREGUARD_KEY, NETWORKS};
 use reach::{NodeRouting, PodRoute, PodTransport, RoutingView};
 use table::{KernelRouteTable, TunnelDevices};
 use underlay::Underlay;

@@ -23,8 +23,10 @@ use crate::balancer::{self, ServiceExposures};
 use crate::calico;
 use crate::compile::nftables::ClusterNetworks;
 use crate::dns::{self, AllowedClients, DnsResolver, DnsSockets, DnsZone};
+use crate::dns_fallback::DnsFallback;
 use crate::foreign::ForeignPods;
 use crate::health::HealthServers;
+use crate::held_sockets;
 use crate::host::NetworkReadiness;
 use crate::inputs::{COMPONENT, ProxyInputs};
 use crate::kernel::{self, Ipvs};
@@ -39,6 +41,12 @@ use crate::watches::InputChanges;
 
 /// Pause before the next attempt after the kernel rejected a command.
 const RETRY: Duration = Duration::from_secs(1);
+/// How long queries wait for the zone after a start. Without the API, the resolver then serves only names outside the cluster.
+const LOADING_MAX: Duration = Duration::from_secs(10);
+/// How much longer than for the zone they wait for settings and pods, which a proxy may have no permission to read.
+const SETTINGS_MAX: Duration = Duration::from_secs(3);
+/// The time for the queries that have arrived before a stop.
+const LAST_ANSWERS: Duration = Duration::from_millis(100);
 
 /// The configuration of the service proxy.
 #[derive(Debug, Clone)]
@@ -65,8 +73,8 @@ pub struct ServiceProxyOptions {
     pub foreign_pods: Option<ForeignPods>,
     /// How Services are implemented.
     pub mode: ProxyMode,
-    /// The resolvers for names outside the cluster; if empty, those in /etc/resolv.conf.
-    pub upstreams: Vec<SocketAddr>,
+    /// The resolvers for names outside the cluster.
+    pub upstreams: dns::DnsUpstreams,
     /// Where the proxy counts its work.
     pub metrics: ProxyMetrics,
     /// Learns whether the kernel accepts rules. `None` if this process has no node.
@@ -85,11 +93,12 @@ pub fn run(
     Box::pin(async move {
         let proxier = open_proxier(&options).await?;
 
-        let upstreams = if options.upstreams.is_empty() {
-            dns::system_resolvers(options.dns_listen.ip())
-        } else {
-            options.upstreams.clone()
+        let own = dns::OwnDnsAddresses {
+            cluster: options.dns_address,
+            node: Some(options.dns_listen.ip()),
         };
+
+        let upstreams = options.upstreams.current(own);
 
         let pods = options
             .pod_cidrs
@@ -108,7 +117,7 @@ pub fn run(
                 .counted_in(options.metrics.dns()),
         );
 
-        let resolving = resolve(&options, resolver.clone(), stop.clone())?;
+        let mut resolving = resolve(&options, resolver.clone())?;
         let client = controller_runtime::Client::new(client);
         let mut first = Some(proxier);
 
@@ -125,11 +134,21 @@ pub fn run(
         });
 
         tokio::select! {
-            result = resolving => result,
-            result = proxying => result,
-            () = resolver.watch_nameservers() => Ok(()),
-            () = stop.cancelled() => Ok(()),
+            result = &mut resolving => return result,
+            result = proxying => return result,
+            () = resolver.watch_nameservers() => {}
+            () = options.upstreams.follow(own, &resolver), if own.cluster.is_some() => {}
+            () = stop.cancelled() => {}
         }
+
+        // Other components need seconds to stop. Without a second node, queries would wait for those and for the next start.
+        if held_sockets::is_active() {
+            tokio::spawn(resolving);
+        } else {
+            let _ = tokio::time::timeout(LAST_ANSWERS, resolving).await;
+        }
+
+        Ok(())
     })
 }
 
@@ -165,6 +184,8 @@ async fn proxy(
     };
 
     resolver.update(|zone| *zone = empty_zone(options));
+    resolver.nodes.clear();
+    let fallback = keep_fallback(options, resolver.clone());
 
     let settings = options
         .dns_address
@@ -220,28 +241,61 @@ async fn proxy(
 
     tokio::select! {
         result = proxying => result,
+        () = fallback => Ok(()),
         Some(()) = OptionFuture::from(settings) => Ok(()),
         Some(()) = OptionFuture::from(calico) => Ok(()),
         Some(()) = OptionFuture::from(pods) => Ok(()),
     }
 }
 
+/// Lets other nodes answer DNS queries whenever this future does not run.
+async fn keep_fallback(options: &ServiceProxyOptions, resolver: Arc<DnsResolver>) {
+    let Some(address) = options.dns_address else {
+        return std::future::pending().await;
+    };
+
+    let pods = match options.foreign_pods {
+        Some(_) => None,
+        None => options.pod_cidrs.first().and_then(|range| IpRange::parse(range)),
+    };
+
+    let fallback = DnsFallback {
+        node: &options.node,
+        domain: &options.domain,
+        address,
+        listen: options.dns_listen,
+        pods,
+        nodes: &resolver.nodes,
+    };
+
+    fallback.run().await;
+}
+
+/// Waits until the resolver knows all that its replies depend on. Before that, it would deny names and refuse pods.
+async fn loaded(resolver: &DnsResolver, foreign_pods: Option<&ForeignPods>) {
+    resolver.zone_loaded.cancelled().await;
+
+    let routes = resolver.routes_loaded.cancelled();
+    let pods = OptionFuture::from(foreign_pods.map(ForeignPods::listed));
+    let _ = tokio::time::timeout(SETTINGS_MAX, futures::future::join(routes, pods)).await;
+}
+
 /// Answers DNS queries, unless another program does.
 fn resolve(
     options: &ServiceProxyOptions,
     resolver: Arc<DnsResolver>,
-    stop: CancellationToken,
 ) -> io::Result<BoxFuture<'static, io::Result<()>>> {
     if options.dns_address.is_none() {
         return Ok(Box::pin(std::future::pending()));
     }
 
     let address = options.dns_listen;
-    let mut first = Some(DnsSockets::bind(options.dns_listen)?);
+    let mut first = Some(DnsSockets::bind_held(address)?);
+    let foreign_pods = options.foreign_pods.clone();
 
     Ok(Box::pin(panics::retrying("dns", move || {
         let resolver = resolver.clone();
-        let stop = stop.clone();
+        let foreign_pods = foreign_pods.clone();
         let mut sockets = first.take();
 
         async move {
@@ -249,12 +303,15 @@ fn resolve(
             while sockets.is_none() {
                 tokio::time::sleep(RETRY).await;
 
-                sockets = DnsSockets::bind(address)
+                sockets = DnsSockets::bind_held(address)
                     .inspect_err(|error| tracing::warn!(%error, "cannot listen for DNS queries, retrying"))
                     .ok();
             }
 
-            dns::serve(resolver, sockets.expect("the loop ends with sockets"), stop).await
+            let sockets = sockets.expect("the loop ends with sockets");
+            let _ = tokio::time::timeout(LOADING_MAX, loaded(&resolver, foreign_pods.as_ref())).await;
+
+            dns::serve(resolver, sockets, CancellationToken::new()).await
         }
     })))
 }

@@ -44,6 +44,7 @@ use std::time::Duration;
 
 use controller_runtime::{Client, WatchSource};
 use futures::future::BoxFuture;
+use netproxy::held_sockets;
 use netproxy::model::INGRESS_NAMESPACE;
 use netproxy::problems::{self, NetworkProblem};
 use netproxy::views::{CacheGroup, EndpointSlice, SERVICES, SLICES, UntypedObject, items, port};
@@ -154,6 +155,7 @@ async fn run(
 
         // A task that has ended with a panic starts again.
         open.retain(|address, task| wanted.contains(address) && !task.is_finished());
+        held_sockets::keep_listeners(&wanted.iter().map(|(node_port, _)| *node_port).collect());
 
         for (node_port, address) in wanted {
             let shared = (proxy.clone(), workers.clone());
@@ -180,11 +182,21 @@ async fn run(
 
 /// Listens on a node port, and reports that as a problem for as long as it waits for it.
 async fn open_port(port: u16) -> tokio::net::TcpListener {
+    if let Some(held) = held_sockets::listener(port)
+        && held.set_nonblocking(true).is_ok()
+        && let Ok(listener) = tokio::net::TcpListener::from_std(held)
+    {
+        return listener;
+    }
+
     let mut listening = std::pin::pin!(netproxy::listen::on(port, true, "ingress"));
 
     loop {
         match tokio::time::timeout(PORT_NOTED_EVERY, &mut listening).await {
-            Ok(listener) => return listener,
+            Ok(listener) => {
+                held_sockets::add_listener(&listener);
+                return listener;
+            }
             Err(_) => problems::note(NetworkProblem::IngressPort, port),
         }
     }

@@ -22,6 +22,8 @@ use super::forward::{DnsForwarder, DnsRoutes, PACKET_MAX};
 use super::message::{self, QueryOutcome};
 use super::silence::NameserverHealth;
 use super::zone::DnsZone;
+use crate::dns_fallback::ResolverNodes;
+use crate::held_sockets;
 use crate::shares::{CapacityPool, FairSemaphore};
 
 /// Maximum number of queries that wait for other resolvers, as in kubeadm's CoreDNS configuration. Each holds at most a packet
@@ -50,6 +52,11 @@ pub struct DnsResolver {
     answering: FairSemaphore,
     counts: Arc<DnsMetrics>,
     clients: AllowedClients,
+    pub(crate) nodes: ResolverNodes,
+    /// Cancelled when the zone has been complete for the first time.
+    pub(crate) zone_loaded: CancellationToken,
+    /// Cancelled when the resolvers of domains have been read.
+    pub(crate) routes_loaded: CancellationToken,
 }
 
 /// The sockets on which a resolver listens. They belong to the network namespace in which they were created.
@@ -65,9 +72,22 @@ impl DnsSockets {
     /// # Errors
     /// The address is in use, or does not belong to this host.
     pub fn bind(address: SocketAddr) -> io::Result<Self> {
+        Self::bind_with(address, std::net::UdpSocket::bind)
+    }
+
+    /// Like [`Self::bind`], and queries over UDP wait during a restart. systemd does not get the other socket: the host check
+    /// of an older version would find its port in use, and refuse a rollback.
+    pub(crate) fn bind_held(address: SocketAddr) -> io::Result<Self> {
+        Self::bind_with(address, held_sockets::udp)
+    }
+
+    fn bind_with(
+        address: SocketAddr,
+        bind_udp: fn(SocketAddr) -> io::Result<std::net::UdpSocket>,
+    ) -> io::Result<Self> {
         let bind = || {
             let sockets = Self {
-                udp: std::net::UdpSocket::bind(address)?,
+                udp: bind_udp(address)?,
                 tcp: std::net::TcpListener::bind(address)?,
             };
 
@@ -99,6 +119,9 @@ impl DnsResolver {
             answering: FairSemaphore::new(1, 1),
             counts: Arc::default(),
             clients: AllowedClients::All,
+            nodes: ResolverNodes::default(),
+            zone_loaded: CancellationToken::new(),
+            routes_loaded: CancellationToken::new(),
         }
     }
 
@@ -135,9 +158,24 @@ impl DnsResolver {
         update(&mut self.zone.write().unwrap_or_else(PoisonError::into_inner));
     }
 
+    /// Declares that all existing Services and EndpointSlices are in the zone.
+    pub(crate) fn complete_zone(&self) {
+        self.update(DnsZone::complete);
+        self.zone_loaded.cancel();
+    }
+
     /// Replaces the servers to which queries are forwarded.
     pub fn forward_to(&self, upstreams: Vec<SocketAddr>) {
-        *self.upstreams.write().unwrap_or_else(PoisonError::into_inner) = upstreams;
+        let earlier = std::mem::replace(
+            &mut *self.upstreams.write().unwrap_or_else(PoisonError::into_inner),
+            upstreams.clone(),
+        );
+
+        self.silence.replace(&earlier, &upstreams);
+
+        // This forgets the replies and the silence of the earlier servers.
+        let routes = self.routes.read().unwrap_or_else(PoisonError::into_inner).clone();
+        self.route(routes);
     }
 
     /// Reports nameservers that do not respond, for as long as it is polled.
@@ -159,7 +197,7 @@ impl DnsResolver {
             Some(self.answering.take(&Arc::default(), client).await)
         };
 
-        let outcome = if self.clients.include(client) {
+        let outcome = if self.admits(client) {
             message::answer(
                 &self.zone.read().unwrap_or_else(PoisonError::into_inner),
                 query,
@@ -186,6 +224,12 @@ impl DnsResolver {
 
         self.counts.answered(&reply, client, datagram, began.elapsed());
         Some(reply)
+    }
+
+    /// With another CNI plugin, a node has no address in the pod network, and diverts its queries from its own address.
+    fn admits(&self, client: IpAddr) -> bool {
+        let admits_nodes = matches!(self.clients, AllowedClients::Plugged(..));
+        self.clients.include(client) || (admits_nodes && self.nodes.has_address(client))
     }
 
     fn rewrite(&self, request: &Message) -> Option<Name> {
@@ -251,7 +295,7 @@ impl DnsResolver {
         }
     }
 
-    fn resolvers_of(&self, name: &Name) -> Vec<SocketAddr> {
+    pub(super) fn resolvers_of(&self, name: &Name) -> Vec<SocketAddr> {
         let routed = self
             .routes
             .read()
@@ -348,24 +392,6 @@ pub async fn serve(
     }
 
     Ok(())
-}
-
-/// Returns the resolvers in /etc/resolv.conf, except for `own`.
-pub fn system_resolvers(own: IpAddr) -> Vec<SocketAddr> {
-    let text = std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
-
-    let addresses = text.lines().filter_map(|line| {
-        line.trim()
-            .strip_prefix("nameserver")?
-            .trim()
-            .parse::<IpAddr>()
-            .ok()
-    });
-
-    addresses
-        .filter(|address| *address != own)
-        .map(|address| SocketAddr::new(address, 53))
-        .collect()
 }
 
 async fn serve_udp(resolver: Arc<DnsResolver>, socket: Arc<UdpSocket>) {

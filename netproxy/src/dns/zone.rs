@@ -146,7 +146,7 @@ impl DnsZone {
         self
     }
 
-    /// Answers [`ZoneAnswer::Unknown`] for the names of Services and pods until [`Self::complete`] is called.
+    /// Answers [`ZoneAnswer::Unknown`] for the names and addresses of Services and pods until [`Self::complete`] is called.
     #[must_use]
     pub fn incomplete(mut self) -> Self {
         self.is_complete = false;
@@ -460,7 +460,11 @@ impl DnsZone {
     fn reverse_names(&self, address: IpAddr, question: QueryType) -> ZoneAnswer {
         // The machine's resolvers may know the names of other addresses.
         let Some(owners) = self.names_of_address.get(&address) else {
-            return ZoneAnswer::NotInZone;
+            return if self.is_complete {
+                ZoneAnswer::NotInZone
+            } else {
+                ZoneAnswer::Unknown
+            };
         };
 
         let names = |of_services: bool| {

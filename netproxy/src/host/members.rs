@@ -12,8 +12,15 @@ use crate::views::{CacheGroup, NODES, items, text};
 
 const ENDPOINTS: ResourceType = ResourceType::namespaced("", "v1", "endpoints", "Endpoints");
 
-/// The node agent, VXLAN, the heartbeats of load balancers, and WireGuard.
-pub(super) const PORTS: [(&str, u16); 4] = [("tcp", 10_250), ("udp", 8472), ("udp", 10_256), ("udp", 51_820)];
+/// The node agent, VXLAN, the heartbeats of load balancers, WireGuard, and DNS for a node whose process is down.
+pub(super) const PORTS: [(&str, u16); 6] = [
+    ("tcp", 10_250),
+    ("udp", 8472),
+    ("udp", 10_256),
+    ("udp", 51_820),
+    ("tcp", 10_053),
+    ("udp", 10_053),
+];
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct AllowedSources {

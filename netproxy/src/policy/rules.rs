@@ -17,6 +17,7 @@ use json_tree::Value;
 use super::ingress;
 use super::input::{NetworkPolicy, NetworkPolicyPeer, NetworkPolicyRule};
 use crate::compile::nftables::{FamilySyntax, TableObjects, syntax};
+use crate::dns_fallback;
 use crate::model::{IpFamily, IpRange, Protocol, protocol};
 use crate::views::{items, port, text};
 
@@ -99,6 +100,10 @@ pub fn base(family: IpFamily) -> String {
         }
     };
 
+    // A pod always reaches the resolver of its node, and therefore the one that replaces it.
+    let diverted_udp = dns_fallback::diverted_packets(Protocol::Udp);
+    let diverted_tcp = dns_fallback::diverted_packets(Protocol::Tcp);
+
     format!(
         "{}table {ip} {TABLE} {{
   comment \"Kubernetes network policies\"
@@ -108,6 +113,8 @@ pub fn base(family: IpFamily) -> String {
     ct state established,related accept
     oifname \"lo\" accept
     fib saddr type local accept
+    {diverted_udp} accept
+    {diverted_tcp} accept
     {link}
   }}
   chain check-egress {{ type filter hook postrouting priority 90; jump exempt; {ip} saddr vmap @egress; }}

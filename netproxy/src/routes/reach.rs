@@ -15,7 +15,7 @@ use crate::model::{IpFamily, IpRange};
 pub(crate) const NETWORKS: &str = "kontiki.local/networks";
 
 /// The annotation with the key that packets for the pods of a node are encrypted with.
-pub(super) const KEY: &str = "kontiki.local/wireguard-key";
+pub(crate) const KEY: &str = "kontiki.local/wireguard-key";
 
 /// The number of addresses of one node that are used. A node has one for each family and network.
 const ADDRESSES_MAX: usize = 16;

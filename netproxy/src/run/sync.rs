@@ -197,6 +197,7 @@ impl<P: Proxier> ServiceProxy<P> {
         let began = Instant::now();
         let all = self.applied.all();
         contained(self.proxier.reset(&self.fixed, &all)).await?;
+        self.inputs.note_replaced_table();
         self.apply_pods().await?;
 
         // Before the first rules, the kernel may not have connection tracking.

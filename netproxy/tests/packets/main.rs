@@ -6,6 +6,7 @@
 
 mod cases;
 mod cost;
+mod fallback;
 mod net;
 mod openings;
 mod policies;

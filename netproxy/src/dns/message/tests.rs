@@ -232,6 +232,7 @@ fn names_fail_until_the_zone_is_complete() {
         ResponseCode::ServFail
     );
 
+    assert_eq!(code(&zone, "7.0.96.10.in-addr.arpa."), ResponseCode::ServFail);
     assert_eq!(code(&zone, "example.cluster.local."), ResponseCode::NXDomain);
     zone.complete();
     assert_eq!(code(&zone, "web.ns.svc.cluster.local."), ResponseCode::NXDomain);
