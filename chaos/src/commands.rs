@@ -16,8 +16,10 @@ use crate::sim::SeedArgs;
 
 const TIME_MAX: jiff::SignedDuration = jiff::SignedDuration::from_hours(12);
 
-/// The workloads that by default run alone. Other ones would cause findings, and `records` needs most of a small machine.
-const ALONE: [(Scenario, ChaosWorkload); 3] = [
+/// The workloads that by default run alone. Other ones would cause findings, `records` needs most of a small machine, and
+/// other faults delete the pods of `clients`.
+const ALONE: [(Scenario, ChaosWorkload); 4] = [
+    (Scenario::Restarts, ChaosWorkload::Clients),
     (Scenario::Status, ChaosWorkload::Status),
     (Scenario::Outages, ChaosWorkload::Outages),
     (Scenario::Volumes, ChaosWorkload::Records),

@@ -3,7 +3,7 @@
 use clap::ValueEnum as _;
 use suite::bugs::ClusterBug;
 use suite::check::broken;
-use suite::plan::{ChaosPlan, ClusterFault, in_turn};
+use suite::plan::{ChaosPlan, ClusterFault, ScheduledFault, in_turn};
 use suite::testbed::local::KontikiProcesses;
 
 #[test]
@@ -37,6 +37,17 @@ fn every_bug_of_a_real_cluster_fails_exactly_its_check() {
         } else if plan.is_in_turn() {
             // A server can only leave out a fact that another one has.
             plan.steps = in_turn(&[ClusterFault::FullDisk], 1);
+        } else if bug == Some(ClusterBug::OnlyOwnResolver) {
+            // The agent stays down for longer than a lookup waits.
+            plan.agents = 1;
+            plan.time_ms = 5_000;
+
+            plan.steps = vec![ScheduledFault {
+                at_ms: 0,
+                for_ms: 14_000,
+                fault: ClusterFault::AgentKilled,
+                seed: 1,
+            }];
         }
 
         let out = tempfile::tempdir().expect("a temporary directory");

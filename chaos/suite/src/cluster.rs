@@ -116,6 +116,16 @@ pub trait NodeObserver: Send + Sync {
     /// Sends one request to the Service. Different attempts use different nodes, beginning with the servers.
     fn visit(&self, attempt: u64) -> BoxFuture<'_, EntryOutcome>;
 
+    /// The number of nodes that are real hosts.
+    fn count(&self) -> usize {
+        0
+    }
+
+    /// Gets a page from a port of a real host, and waits for as long as a lookup may take.
+    fn get<'a>(&'a self, _node: usize, _port: u16, _path: &'a str) -> BoxFuture<'a, EntryOutcome> {
+        Box::pin(std::future::ready(EntryOutcome::Failed))
+    }
+
     /// The command line, if the nodes are real hosts of Kontiki.
     fn commands(&self) -> Option<Arc<dyn AdminCommands>> {
         None

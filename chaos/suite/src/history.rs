@@ -95,6 +95,16 @@ pub struct ExpectedDiagnosis {
     pub wrong: Vec<FindingKey>,
 }
 
+/// How a client of the workload `clients` reaches its application.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum ClientRoute {
+    /// From a pod, by the name of the Service.
+    Name,
+    /// From a pod, by its address.
+    Service,
+    Ingress,
+}
+
 /// What was done or seen. Results are valid only if the outcome is `Ok`. Written values are unique in a run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum HistoryFact {
@@ -158,6 +168,11 @@ pub enum HistoryFact {
     /// A request to a Service.
     Visit {
         attempts: u64,
+    },
+    /// A request of the workload `clients` on a node, counted from the first server.
+    Asked {
+        route: ClientRoute,
+        node: usize,
     },
     /// The finalizer of an object is removed.
     Release(u64),

@@ -9,7 +9,7 @@ use anyhow::{Context as _, Result, ensure};
 use tests::api::ApiAccess;
 use tokio_util::sync::CancellationToken;
 
-use crate::bugs::BuggyCommands;
+use crate::bugs::{BuggyCommands, ClusterBug};
 use crate::check::{self, CheckVerdict};
 use crate::cluster::NodeObserver;
 use crate::disaster;
@@ -145,6 +145,18 @@ fn check_plan(plan: &ChaosPlan, is_upstream: bool) -> Result<()> {
     Ok(())
 }
 
+/// Lets the resolver of each node get only the queries of that node.
+fn isolate_resolvers(bed: &Testbed) -> Result<()> {
+    let script = "add table ip bug; add chain ip bug input { type filter hook input priority 0; }; \
+                  add rule ip bug input iifname eth0 udp dport 10053 drop";
+
+    for host in bed.nodes() {
+        crate::testbed::shell::run(host.command("nft").arg(script))?;
+    }
+
+    Ok(())
+}
+
 async fn load(bed: &Arc<Testbed>, plan: &ChaosPlan, stop: &CancellationToken) -> Result<Vec<HistoryEntry>> {
     let servers = RemoteServers::new(ApiAccess::read(&bed.kubeconfig())?, &bed.clients, &bed.servers);
     let mut client = first_client(Arc::new(servers), plan.seed, plan.bug);
@@ -161,6 +173,10 @@ async fn load(bed: &Arc<Testbed>, plan: &ChaosPlan, stop: &CancellationToken) ->
         }),
         None => FakeNodes::start(client.fork(), jiff::Timestamp::now),
     };
+
+    if plan.bug == Some(ClusterBug::OnlyOwnResolver) {
+        isolate_resolvers(bed)?;
+    }
 
     let active = Arc::<Mutex<Vec<ClusterFault>>>::default();
     tokio::spawn(show(client.history.clone(), active.clone()));

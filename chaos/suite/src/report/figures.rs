@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use crate::history::{
-    EntryOutcome, HistoryEntry, HistoryFact, InjectionOutcome, RunMicros, SECOND, VolumeSubcommand,
+    ClientRoute, EntryOutcome, HistoryEntry, HistoryFact, InjectionOutcome, RunMicros, SECOND,
+    VolumeSubcommand,
 };
 
 type Interval = (RunMicros, RunMicros);
@@ -64,6 +65,31 @@ pub fn interruptions(history: &[HistoryEntry]) -> Vec<Vec<String>> {
     ];
 
     rows.map(|(name, value)| vec![name.to_owned(), value]).into()
+}
+
+/// For each route of the workload `clients`: the number of requests, that of the failed ones, and the longest time.
+pub fn clients(history: &[HistoryEntry]) -> Vec<Vec<String>> {
+    let mut by_route: BTreeMap<ClientRoute, Vec<&HistoryEntry>> = BTreeMap::new();
+
+    for entry in history {
+        if let HistoryFact::Asked { route, .. } = entry.fact {
+            by_route.entry(route).or_default().push(entry);
+        }
+    }
+
+    let row = |(route, requests): (ClientRoute, Vec<&HistoryEntry>)| {
+        let failed = requests.iter().filter(|entry| !entry.is_ok()).count();
+        let slowest = requests.iter().map(|entry| entry.ended - entry.began).max();
+
+        vec![
+            format!("{route:?}"),
+            requests.len().to_string(),
+            failed.to_string(),
+            format!("{} ms", slowest.unwrap_or_default() / 1_000),
+        ]
+    };
+
+    by_route.into_iter().map(row).collect()
 }
 
 fn load(history: &[HistoryEntry]) -> Interval {

@@ -46,6 +46,12 @@ fn tables(history: &[HistoryEntry], verdicts: &[CheckVerdict]) -> Vec<ReportTabl
         ),
     ];
 
+    let clients = figures::clients(history);
+
+    if !clients.is_empty() {
+        tables.push(table(&["clients", "requests", "failed", "slowest"], clients));
+    }
+
     let episodes: ReportTable = FaultEpisode::all(history)
         .iter()
         .map(FaultEpisode::cells)

@@ -13,6 +13,8 @@ use crate::cluster::{AdminCommands, IDENTITY, NODE_PORT, NodeObserver};
 use crate::history::EntryOutcome;
 
 const VISIT_MAX: Duration = Duration::from_millis(500);
+/// More than the two attempts of five seconds that the resolver of a pod makes.
+const PAGE_MAX: Duration = Duration::from_secs(12);
 
 pub struct ContainerObserver {
     /// The name of the cluster, which is part of the cgroups of its containers.
@@ -23,6 +25,24 @@ pub struct ContainerObserver {
 }
 
 impl ContainerObserver {
+    async fn get_within(&self, node: usize, port: u16, path: &str, limit: Duration) -> EntryOutcome {
+        let asking = async move {
+            let mut stream = self.client.connect(&self.nodes[node], port).await?;
+            let request = format!("GET {path} HTTP/1.0\r\nHost: chaos.example\r\n\r\n");
+            stream.write_all(request.as_bytes()).await?;
+
+            let mut answer = String::new();
+            stream.read_to_string(&mut answer).await?;
+            anyhow::Ok(answer.ends_with("works\n"))
+        };
+
+        if matches!(tokio::time::timeout(limit, asking).await, Ok(Ok(true))) {
+            EntryOutcome::Ok
+        } else {
+            EntryOutcome::Failed
+        }
+    }
+
     /// The pod of a process, and its cgroup, which tells the containers apart.
     fn identity(&self, process: &Path) -> Option<(String, String)> {
         let command = std::fs::read_to_string(process.join("cmdline")).ok()?;
@@ -69,24 +89,14 @@ impl NodeObserver for ContainerObserver {
     }
 
     fn visit(&self, attempt: u64) -> BoxFuture<'_, EntryOutcome> {
-        let asking = async move {
-            let mut stream = self
-                .client
-                .connect(&self.nodes[attempt as usize % self.nodes.len()], NODE_PORT)
-                .await?;
+        Box::pin(self.get_within(attempt as usize % self.nodes.len(), NODE_PORT, "/", VISIT_MAX))
+    }
 
-            stream.write_all(b"GET / HTTP/1.0\r\n\r\n").await?;
-            let mut answer = String::new();
-            stream.read_to_string(&mut answer).await?;
-            anyhow::Ok(answer.ends_with("works\n"))
-        };
+    fn count(&self) -> usize {
+        self.nodes.len()
+    }
 
-        Box::pin(async move {
-            if matches!(tokio::time::timeout(VISIT_MAX, asking).await, Ok(Ok(true))) {
-                EntryOutcome::Ok
-            } else {
-                EntryOutcome::Failed
-            }
-        })
+    fn get<'a>(&'a self, node: usize, port: u16, path: &'a str) -> BoxFuture<'a, EntryOutcome> {
+        Box::pin(self.get_within(node, port, path, PAGE_MAX))
     }
 }
