@@ -3,13 +3,19 @@
 use std::cell::RefCell;
 use std::fmt;
 use std::hash::{BuildHasher, DefaultHasher, Hasher};
-use std::sync::{Arc, Mutex};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::sync::{Arc, LazyLock, Mutex};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 /// The wall clock. Only the leader's housekeeping uses it; apply never does.
 pub trait Clock: Send + Sync {
     /// Time since the Unix epoch.
     fn now(&self) -> Duration;
+
+    /// Time since some instant in the life of this process. Unless the clock is a simulated one, setting the date does not
+    /// change it.
+    fn steady(&self) -> Duration {
+        self.now()
+    }
 }
 
 /// A source of random numbers.
@@ -81,6 +87,11 @@ struct SystemClock;
 impl Clock for SystemClock {
     fn now(&self) -> Duration {
         SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
+    }
+
+    fn steady(&self) -> Duration {
+        static FIRST_READ: LazyLock<Instant> = LazyLock::new(Instant::now);
+        FIRST_READ.elapsed()
     }
 }
 

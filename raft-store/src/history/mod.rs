@@ -10,6 +10,7 @@
 //! [ d  d d  ][from ... until][from ... until][ record record record ] seen
 //! ```
 
+mod aging;
 mod copy;
 mod deletions;
 mod generation;
@@ -33,6 +34,7 @@ use tokio::sync::Notify;
 use crate::env::{Clock, Env};
 use crate::machine::PublishedState;
 use crate::volume::MountedFileSystem;
+use aging::DateOffsets;
 pub(crate) use copy::{IncomingGeneration, PageOutcome};
 use deletions::KeptDeletions;
 pub use generation::RevisionTime;
@@ -67,7 +69,7 @@ const FREE_BYTES_MIN: u64 = 256 << 20;
 /// How much history a member keeps on its disk. With zero for either limit, it keeps only that in the memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct HistoryRetention {
-    /// Changes are kept at least this long, if they fit.
+    /// Changes are kept until the member has run for at least this long, if they fit.
     pub age: Duration,
     /// The size of all files.
     pub bytes: u64,
@@ -79,6 +81,8 @@ pub struct History {
     dir: Option<PathBuf>,
     shared: Arc<PublishedState>,
     clock: Arc<dyn Clock>,
+    /// Only the holder of `writing` uses them.
+    offsets: Mutex<DateOffsets>,
     inventory: Mutex<HistoryInventory>,
     /// Held while files are written or removed.
     writing: Mutex<()>,
@@ -120,10 +124,13 @@ impl History {
             shared.unread.subscribe();
         }
 
+        let offsets = DateOffsets::open(dir.as_deref(), clock.steady());
+
         Self {
             dir,
             shared,
             clock,
+            offsets: Mutex::new(offsets),
             inventory: Mutex::new(inventory),
             writing: Mutex::default(),
             shortened: Notify::new(),
@@ -329,6 +336,10 @@ impl History {
         let is_short = MountedFileSystem::free_bytes(dir.parent().unwrap_or(dir))
             .is_ok_and(|free| free < FREE_BYTES_MIN);
 
+        let written_us = self.look().0.recent_from.time_us;
+        self.offsets()
+            .count(self.clock.steady(), self.now_us(), written_us);
+
         if retention.keeps_any() && !is_short {
             self.retire_backlog(dir, retention);
         }
@@ -361,10 +372,16 @@ impl History {
             self.shortened.notify_one();
         }
 
-        if written.is_ok() && retention.keeps_any() {
+        let noted = if written.is_ok() && retention.keeps_any() {
             self.retire(dir, retention);
+            self.offsets().save(dir)
         } else {
             self.inventory().drop_files();
+            self.offsets().remove(dir)
+        };
+
+        if let Err(error) = noted {
+            tracing::debug!(%error, "failed to note the running time of the history");
         }
 
         self.remove_dropped(dir);
@@ -446,6 +463,10 @@ impl History {
         micros(self.clock.now())
     }
 
+    fn offsets(&self) -> MutexGuard<'_, DateOffsets> {
+        self.offsets.lock().expect("no panic while the lock is held")
+    }
+
     fn inventory(&self) -> MutexGuard<'_, HistoryInventory> {
         self.inventory.lock().expect("no panic while the lock is held")
     }
@@ -476,7 +497,10 @@ impl HistoryInventory {
         let mut inventory = Self::default();
         let deletions = dir.join(deletions::FOLDER);
 
-        for folder in folders.into_iter().filter(|folder| *folder != deletions) {
+        let dates = dir.join(aging::FOLDER);
+        folders.retain(|folder| *folder != deletions && *folder != dates);
+
+        for folder in folders {
             let extent = HistoryGeneration::read_extent(&folder);
             let generation = Arc::new(HistoryGeneration::at(folder));
 

@@ -9,7 +9,7 @@ use mvcc::View;
 
 use super::deletions::{self, DeletionLimits, DeletionsDraft, KeptDeletions, UnwrittenChanges};
 use super::generation::{HistoryGeneration, RevisionRange};
-use super::{GENERATIONS, History, HistoryInventory, HistoryRetention, micros};
+use super::{GENERATIONS, History, HistoryInventory, HistoryRetention};
 
 /// The history that was given up because the disk was too slow, until its deletions are written.
 pub(super) struct RetirementBacklog {
@@ -219,8 +219,9 @@ impl History {
 
     /// The deletions have the space of one generation, and expire in the same steps.
     fn bounds(&self, retention: HistoryRetention) -> DeletionLimits {
-        let expired_us = self.now_us().saturating_sub(micros(retention.age));
-        let overdue_us = expired_us.saturating_sub(micros(retention.age / GENERATIONS));
+        let offsets = self.offsets();
+        let expired_us = offsets.reached_us(retention.age);
+        let overdue_us = offsets.reached_us(retention.age.saturating_add(retention.age / GENERATIONS));
 
         DeletionLimits {
             bytes_max: retention.bytes / u64::from(GENERATIONS),

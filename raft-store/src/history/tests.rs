@@ -1,5 +1,6 @@
 //! The history against a model that keeps every state.
 
+mod dates;
 mod undeleting;
 
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -19,11 +20,16 @@ const ALL: HistoryScope<'static> = HistoryScope {
     name: None,
 };
 
+/// The seconds that have passed, and those that a test has added to the date.
 #[derive(Default)]
-struct Seconds(AtomicU64);
+struct Seconds(AtomicU64, AtomicU64);
 
 impl Clock for Seconds {
     fn now(&self) -> Duration {
+        self.steady() + Duration::from_secs(self.1.load(Ordering::Relaxed))
+    }
+
+    fn steady(&self) -> Duration {
         Duration::from_secs(self.0.load(Ordering::Relaxed))
     }
 }
