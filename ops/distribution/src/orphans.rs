@@ -13,8 +13,6 @@ use jiff::Timestamp;
 pub(crate) const ORPHANS_MAX: usize = 500;
 /// How long a record stays: four times the default of the history and of backups.
 const RECORD_AGE: Duration = Duration::from_hours(28 * 24);
-/// As long as a node watches a deleted volume before it removes the data.
-const LED_MIN: Duration = Duration::from_hours(1);
 
 /// The next change of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,10 +26,10 @@ pub(crate) enum OrphanAction {
     Delete,
 }
 
-/// The time for which nodes keep blobs, given that of the setting and the time for which this server has led. A host may start
-/// with a wrong date, so nothing expires by the date alone before it has had the time to correct it.
-pub(crate) fn trusted(blob_age: Duration, led: Duration) -> Duration {
-    if led >= blob_age.min(LED_MIN) {
+/// The time for which nodes keep blobs, given that of the setting and the time for which this leader has seen the record
+/// unchanged. The date may jump or be wrong from the start, so nothing expires by the date alone.
+pub(crate) fn trusted(blob_age: Duration, watched: Duration) -> Duration {
+    if watched >= blob_age {
         blob_age
     } else {
         Duration::MAX
@@ -69,11 +67,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_new_leader_does_not_trust_its_date() {
+    fn a_leader_does_not_trust_its_date() {
         let [minute, hour, day] = [1, 60, 1440].map(Duration::from_mins);
 
         assert_eq!(
-            [trusted(day, minute), trusted(day, hour), trusted(minute, minute)],
+            [trusted(day, hour), trusted(day, day), trusted(minute, minute)],
             [Duration::MAX, day, minute]
         );
 

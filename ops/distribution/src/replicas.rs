@@ -38,6 +38,8 @@ const RUNNING_MAX: usize = 4;
 struct ReplicaSurvey {
     /// The records without their blobs, each with the time of its last check or change.
     images: BTreeMap<String, (StoredImageRecord, Instant)>,
+    /// When this leader first saw the present version of each record.
+    first_seen: BTreeMap<String, Instant>,
     nodes: BTreeMap<String, (Revision, bool)>,
     /// The records of deleted namespaces beyond [`ORPHANS_MAX`].
     surplus: BTreeSet<String>,
@@ -50,7 +52,6 @@ pub(crate) async fn lead(cluster: &ClusterAccess) {
     let mut busy = BTreeSet::new();
     let mut running = FuturesUnordered::<BoxFuture<'_, String>>::new();
     let mut looks = tokio::time::interval(LOOK_EVERY);
-    let began = Instant::now();
     looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
 
     loop {
@@ -70,7 +71,11 @@ pub(crate) async fn lead(cluster: &ClusterAccess) {
         {
             busy.insert(key.clone());
             let is_surplus = survey.surplus.contains(&key);
-            running.push(Box::pin(reconcile(cluster, key, is_surplus, began.elapsed())));
+            let watched = survey
+                .first_seen
+                .get(&key)
+                .map_or(Duration::ZERO, Instant::elapsed);
+            running.push(Box::pin(reconcile(cluster, key, is_surplus, watched)));
         }
 
         debug_assert_eq!(busy.len(), running.len(), "each busy record has exactly one task");
@@ -196,8 +201,8 @@ pub(crate) async fn replicate(
     }
 }
 
-/// `led` is the time for which this server has been the leader.
-async fn reconcile(cluster: &ClusterAccess, key: String, is_surplus: bool, led: Duration) -> String {
+/// `watched` is the time for which this leader has seen the record unchanged.
+async fn reconcile(cluster: &ClusterAccess, key: String, is_surplus: bool, watched: Duration) -> String {
     let checking = async {
         let state = cluster.state();
 
@@ -218,7 +223,7 @@ async fn reconcile(cluster: &ClusterAccess, key: String, is_surplus: bool, led: 
         let blob_age = if is_in_the_way {
             Duration::ZERO
         } else {
-            orphans::trusted(state.blob_age(), led)
+            orphans::trusted(state.blob_age(), watched)
         };
 
         drop(state);
@@ -290,6 +295,7 @@ impl ReplicaSurvey {
     fn due(&mut self, state: &RevisionObjects, busy: &BTreeSet<String>, now: Instant) -> VecDeque<String> {
         let Self {
             images: mut known_images,
+            first_seen,
             nodes: mut known_nodes,
             ..
         } = std::mem::take(self);
@@ -303,6 +309,10 @@ impl ReplicaSurvey {
         for entry in records::entries(state) {
             let known = known_images.remove(&*entry.object.key.name);
             let unchanged = known.filter(|(stored, _)| stored.revision == Some(entry.revision));
+            let seen = unchanged
+                .as_ref()
+                .and_then(|(stored, _)| first_seen.get(&stored.key));
+            let seen = seen.copied().unwrap_or(now);
 
             // A new record waits, too, because its push makes the second replica.
             let read = || Some((StoredImageRecord::of(state, entry)?, now));
@@ -329,6 +339,7 @@ impl ReplicaSurvey {
                 others.push((checked, stored.key.clone()));
             }
 
+            self.first_seen.insert(stored.key.clone(), seen);
             self.images.insert(stored.key.clone(), (stored, checked));
         }
 
