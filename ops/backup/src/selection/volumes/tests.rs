@@ -572,7 +572,17 @@ fn sources(volumes: [VolumeNow; 2], changes: [Option<i64>; 2]) -> (Vec<String>, 
         json!(kept::listing(listed.iter().map(|(place, time)| (place, *time))));
 
     now.push(node);
-    let plan = plan(&shop(true), &then, &now).expect("a plan");
+
+    let plan = match plan(&shop(true), &then, &now) {
+        Ok(plan) => plan,
+        Err(failure) => {
+            assert!(
+                failure.summary().contains("no longer reports that data"),
+                "{failure:?}"
+            );
+            return (vec!["Refused".to_owned(); 2], 0);
+        }
+    };
 
     let word = |claim: &RestoredClaim| {
         format!("{:?}", claim.data.as_ref().expect("a choice"))
@@ -657,8 +667,15 @@ fn a_kept_copy_is_restored_if_it_is_the_data_of_the_moment_or_what_a_restore_has
             "an undo comes too late",
             [Restored, Restored],
             [Some(6), None],
-            ["Undecided", "Undecided"],
-            2,
+            ["Refused", "Refused"],
+            0,
+        ),
+        (
+            "an undo needs the data of a claim that was deleted since",
+            [Restored, Deleted],
+            [Some(6), None],
+            ["Refused", "Refused"],
+            0,
         ),
     ] {
         let (choices, warnings) = sources(volumes, changes);
