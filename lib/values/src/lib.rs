@@ -4,7 +4,7 @@
 //!
 //! - Values of the API: [`quantity`], [`time`], [`duration`], [`cidr`] and [`csi`].
 //! - Formats of other programs: [`go`] (strings as Go prints them in error messages), [`percent`] (parts of URLs),
-//!   [`http_date`], [`metrics`] and [`mountinfo`].
+//!   [`http_date`], [`metrics`], [`mountinfo`] and [`resolv_conf`].
 //! - Input of users: [`keys`] and [`patterns`], with the limits in [`budget`], [`compilation`] and [`work`].
 //!
 //! Every function is pure: it takes the time as an argument and does no I/O.
@@ -22,6 +22,7 @@ pub mod mountinfo;
 pub mod patterns;
 pub mod percent;
 pub mod quantity;
+pub mod resolv_conf;
 pub mod time;
 pub mod work;
 

@@ -7,6 +7,7 @@ use std::net::IpAddr;
 
 use k8s_openapi::api::core::v1::Pod;
 use proto::cri::DnsConfig;
+use values::resolv_conf::{ResolvConf, set_option};
 
 use crate::model::spec;
 
@@ -18,44 +19,6 @@ const SEARCH_LINE_MAX: usize = 2048;
 const SEARCH_MAX: usize = 253;
 /// Highest number of name servers; the C library ignores more.
 const SERVERS_MAX: usize = 3;
-/// The address at which systemd-resolved answers the processes of the node, and only them.
-const STUB: &str = "127.0.0.53";
-
-/// The resolver configuration of the node.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct ResolvConf {
-    pub servers: Vec<String>,
-    pub searches: Vec<String>,
-    pub options: Vec<String>,
-}
-
-impl ResolvConf {
-    /// Parses a resolv.conf. The last `search` line and the last value of an option count.
-    pub fn parse(text: &str) -> Self {
-        let mut conf = ResolvConf::default();
-
-        for line in text.lines() {
-            let mut words = line.split_whitespace();
-
-            match words.next() {
-                Some("nameserver") => conf.servers.extend(words.next().map(str::to_owned)),
-                Some("search") => {
-                    let words = words.filter(|word| *word != ".");
-                    conf.searches = words.map(|word| word.trim_end_matches('.').to_owned()).collect();
-                }
-                Some("options") => words.for_each(|word| set_option(&mut conf.options, word.to_owned())),
-                _ => {}
-            }
-        }
-
-        conf
-    }
-
-    /// Whether the only name server is systemd-resolved, which pods cannot reach.
-    pub fn is_stub(&self) -> bool {
-        !self.servers.is_empty() && self.servers.iter().all(|server| server == STUB)
-    }
-}
 
 /// The resolver configuration of a pod, and what users should know about it.
 #[derive(Debug, Default, PartialEq)]
@@ -97,7 +60,7 @@ pub fn dns(pod: &Pod, node: &ResolvConf, cluster_dns: &[IpAddr], cluster_domain:
             options: vec!["ndots:5".into()],
         },
         _ => DnsConfig {
-            servers: node.servers.clone(),
+            servers: node.servers.iter().map(ToString::to_string).collect(),
             searches: node.searches.clone(),
             options: node.options.clone(),
         },
@@ -119,7 +82,7 @@ pub fn dns(pod: &Pod, node: &ResolvConf, cluster_dns: &[IpAddr], cluster_domain:
 
             let value = option.value.as_deref().filter(|value| !value.is_empty());
             let text = value.map_or_else(|| name.to_owned(), |value| format!("{name}:{value}"));
-            set_option(&mut dns.config.options, text);
+            set_option(&mut dns.config.options, &text);
         }
     }
 
@@ -138,14 +101,6 @@ fn cluster_searches(pod: &Pod, domain: &str) -> Vec<String> {
             ]
         }
     }
-}
-
-/// Sets an option such as `ndots:5` and removes its earlier value.
-fn set_option(options: &mut Vec<String>, option: String) {
-    let name = |option: &str| option.split(':').next().unwrap_or_default().to_owned();
-    let own = name(&option);
-    options.retain(|other| name(other) != own);
-    options.push(option);
 }
 
 /// Removes duplicates, and what resolvers do not accept.
@@ -199,7 +154,12 @@ mod tests {
     fn of(spec: Value, node: &str, cluster_dns: &[IpAddr]) -> PodDns {
         let pod = json!({"metadata": {"name": "p", "namespace": "ns", "uid": "u"}, "spec": spec});
         let pod: Pod = json_tree::from_value(pod).expect("a valid pod");
-        dns(&pod, &ResolvConf::parse(node), cluster_dns, "cluster.local")
+        dns(
+            &pod,
+            &ResolvConf::parse(node.as_bytes()),
+            cluster_dns,
+            "cluster.local",
+        )
     }
 
     fn check(spec: Value, expected: &str) {
@@ -276,12 +236,5 @@ mod tests {
         let dns = of(json!({"containers": []}), "nameserver 192.0.2.1\n", &[]);
         assert_eq!(dns.config.servers, ["192.0.2.1"]);
         assert_eq!(dns.warnings[0].0, "MissingClusterDNS");
-    }
-
-    #[test]
-    fn the_stub_of_systemd_resolved_is_recognized() {
-        assert!(ResolvConf::parse("nameserver 127.0.0.53\noptions edns0 trust-ad\n").is_stub());
-        assert!(!ResolvConf::parse("nameserver 127.0.0.53\nnameserver 192.0.2.1\n").is_stub());
-        assert!(!ResolvConf::parse("").is_stub());
     }
 }

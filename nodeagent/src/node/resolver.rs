@@ -1,11 +1,8 @@
-//! The resolver configuration of the node, as its pods can use it.
+//! The resolver configuration of the node, as its pods can use it. It is read again for each sandbox.
 
 use std::path::Path;
 
-use crate::container::dns::ResolvConf;
-
-/// The file with the name servers that systemd-resolved itself asks.
-const BEHIND_STUB: &str = "/run/systemd/resolve/resolv.conf";
+use values::resolv_conf::{BEHIND_STUB, ResolvConf};
 
 /// Reads the configuration for pods.
 pub fn read(path: &Path) -> ResolvConf {
@@ -15,11 +12,10 @@ pub fn read(path: &Path) -> ResolvConf {
 /// Reads `path`, or `behind_stub` if `path` names only systemd-resolved. Its address leads a pod to the pod itself.
 fn choose(path: &Path, behind_stub: &Path) -> ResolvConf {
     let read = |path: &Path| {
-        std::fs::read_to_string(path)
+        std::fs::read(path)
             .ok()
-            .map(|text| ResolvConf::parse(&text))
+            .map(|content| ResolvConf::parse(&content))
     };
-
     let found = read(path).unwrap_or_default();
 
     if found.is_stub() {
@@ -38,17 +34,19 @@ mod tests {
         let folder = tempfile::tempdir().expect("a temporary directory");
         let own = folder.path().join("own");
         let behind = folder.path().join("behind");
-        std::fs::write(&own, "nameserver 127.0.0.53\n").expect("written");
 
-        assert_eq!(
-            choose(&own, &behind).servers,
-            ["127.0.0.53"],
-            "there is nothing better"
-        );
+        let servers = || -> Vec<String> {
+            let conf = choose(&own, &behind);
+            conf.servers.iter().map(ToString::to_string).collect()
+        };
+
+        std::fs::write(&own, "nameserver 127.0.0.53\n").expect("written");
+        assert_eq!(servers(), ["127.0.0.53"], "there is nothing better");
 
         std::fs::write(&behind, "nameserver 192.0.2.1\n").expect("written");
-        assert_eq!(choose(&own, &behind).servers, ["192.0.2.1"]);
-        std::fs::write(&own, "nameserver 192.0.2.2\n").expect("written");
-        assert_eq!(choose(&own, &behind).servers, ["192.0.2.2"]);
+        assert_eq!(servers(), ["192.0.2.1"]);
+
+        std::fs::write(&own, b"# caf\xe9\nnameserver 192.0.2.2\n").expect("written");
+        assert_eq!(servers(), ["192.0.2.2"]);
     }
 }

@@ -239,20 +239,20 @@ fn forward_packets() -> Result<(), Failure> {
 /// Gives the host a resolv.conf that names the host itself: its process answers with the machine's name servers, see
 /// [`super::names`].
 fn name_server(host: &HostLayout) -> Result<(), Failure> {
-    let Ok(machine) = std::fs::read_to_string(RESOLV_CONF) else {
+    let Ok(machine) = std::fs::read(RESOLV_CONF) else {
         return Ok(());
     };
 
     let file = host.dir().join("resolv.conf");
 
-    let others = machine
-        .lines()
-        .filter(|line| line.starts_with("search ") || line.starts_with("options "));
+    let machine = values::resolv_conf::ResolvConf::parse(&machine);
+    let mut lines = vec![format!("nameserver {}", host.address())];
 
-    let lines: Vec<String> = others
-        .map(str::to_owned)
-        .chain([format!("nameserver {}", host.address())])
-        .collect();
+    for (keyword, words) in [("search", machine.searches), ("options", machine.options)] {
+        if !words.is_empty() {
+            lines.push(format!("{keyword} {}", words.join(" ")));
+        }
+    }
 
     std::fs::write(&file, lines.join("\n") + "\n").step("cannot write the host's resolv.conf")?;
 
