@@ -34,6 +34,8 @@ pub enum NetworkProblem {
     NameserversLost,
     /// Nameservers have never responded.
     NameserversSilent,
+    /// The host has no nameserver.
+    NameserversMissing,
     /// The ingress proxy cannot listen on a port.
     IngressPort,
     /// The addresses of the load balancer's pool cannot be held.

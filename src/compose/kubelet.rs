@@ -2,27 +2,29 @@
 //!
 //! Upstream: `pkg/kubelet/apis/config`.
 
-use std::net::{IpAddr, SocketAddr};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use command::failure::{Failure, FailureCode, FailureContext};
 use nodeagent::{AgentOptions, MAX_PODS};
+use values::resolv_conf::ResolvConf;
 
+/// The table of swap devices.
+pub(super) const SWAPS: &str = "/proc/swaps";
 /// Addresses for pods in a node's /24, without those of the network, the gateway and broadcasts.
 const POD_ADDRESSES: u32 = 253;
 
-/// Changes the options of the agent. Returns the resolvers for names outside the cluster if the file names them.
+/// Changes the options of the agent. Returns the file of `resolvConf`, which also names the nameservers of the cluster DNS.
 ///
 /// # Errors
 /// The host does not fit the file.
-pub(super) fn apply(options: &mut AgentOptions) -> Result<Option<Vec<SocketAddr>>, Failure> {
+pub(super) fn apply(options: &mut AgentOptions) -> Result<Option<PathBuf>, Failure> {
     if !options.kubelet.without_effect.is_empty() {
         let fields = options.kubelet.without_effect.join(", ");
         tracing::warn!(fields, "these fields of the KubeletConfiguration have no effect");
     }
 
     if options.kubelet.fail_swap_on {
-        check_swap(Path::new("/proc/swaps"))?;
+        check_swap(Path::new(SWAPS))?;
     }
 
     let own = options.listen.ip();
@@ -71,10 +73,11 @@ pub(super) fn apply(options: &mut AgentOptions) -> Result<Option<Vec<SocketAddr>
     options.resolv_conf.clone_from(&path);
 
     if path.as_os_str().is_empty() {
-        Ok(None)
-    } else {
-        resolvers(&path, options.node_ip)
+        return Ok(None);
     }
+
+    check_resolv_conf(&path)?;
+    Ok(Some(path))
 }
 
 fn unfit(why: String) -> Failure {
@@ -86,7 +89,7 @@ fn unfit(why: String) -> Failure {
 }
 
 /// `table` has a line of headings, and a line for each swap device. A kernel without swap has none.
-fn check_swap(table: &Path) -> Result<(), Failure> {
+pub(super) fn check_swap(table: &Path) -> Result<(), Failure> {
     let text = match std::fs::read_to_string(table) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
         read => read.step("cannot read the swap devices")?,
@@ -130,8 +133,8 @@ fn limit_pods(options: &mut AgentOptions) {
     }
 }
 
-fn resolvers(path: &Path, own: IpAddr) -> Result<Option<Vec<SocketAddr>>, Failure> {
-    let text = std::fs::read_to_string(path).map_err(|error| {
+fn check_resolv_conf(path: &Path) -> Result<(), Failure> {
+    let content = std::fs::read(path).map_err(|error| {
         unfit(format!(
             "cannot read {}, the file of resolvConf: {error}",
             path.display()
@@ -139,21 +142,11 @@ fn resolvers(path: &Path, own: IpAddr) -> Result<Option<Vec<SocketAddr>>, Failur
         .fix("correct the field, or remove it to use /etc/resolv.conf")
     })?;
 
-    let named = text
-        .lines()
-        .filter_map(|line| line.trim().strip_prefix("nameserver")?.split_whitespace().next());
-
-    let addresses = named
-        .filter_map(|text| text.parse().ok())
-        .filter(|address: &IpAddr| *address != own);
-
-    let servers: Vec<SocketAddr> = addresses.map(|address| SocketAddr::new(address, 53)).collect();
-
-    if servers.is_empty() {
+    if ResolvConf::parse(&content).servers.is_empty() {
         tracing::warn!(file = %path.display(), "resolvConf names no name server, the cluster's DNS asks those of the host");
     }
 
-    Ok(Some(servers).filter(|servers| !servers.is_empty()))
+    Ok(())
 }
 
 #[cfg(test)]
@@ -161,7 +154,7 @@ mod tests {
     use super::*;
 
     fn options() -> AgentOptions {
-        AgentOptions::new("n", IpAddr::from([192, 0, 2, 1]))
+        AgentOptions::new("n", [192, 0, 2, 1].into())
     }
 
     fn file(name: &str, text: &str) -> std::path::PathBuf {
@@ -193,10 +186,7 @@ mod tests {
         let path = file("resolv", "nameserver 192.0.2.1\nnameserver 192.0.2.53 # own\n");
         options.kubelet.resolv_conf = Some(path.clone());
 
-        assert_eq!(
-            apply(&mut options).unwrap(),
-            Some(vec![SocketAddr::from(([192, 0, 2, 53], 53))])
-        );
+        assert_eq!(apply(&mut options).unwrap(), Some(path.clone()));
 
         assert_eq!(options.resolv_conf, path);
         std::fs::remove_file(path).unwrap();

@@ -202,7 +202,7 @@ pub async fn proxy(api: KubeconfigClient, wanted: ProxyConfig) -> Result<(), Fai
         foreign_pods: None,
         node: wanted.node,
         mode: wanted.mode,
-        upstreams: Vec::new(),
+        upstreams: netproxy::dns::DnsUpstreams::default(),
         metrics: netproxy::ProxyMetrics::default(),
         verdict: None,
     };

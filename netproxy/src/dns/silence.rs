@@ -46,6 +46,15 @@ impl NameserverHealth {
         }
     }
 
+    /// Counts the silence of new nameservers as a loss if those that they replace have replied.
+    pub(super) fn replace(&self, earlier: &[SocketAddr], servers: &[SocketAddr]) {
+        let mut lists = self.lists();
+
+        if lists.known.contains(earlier) {
+            lists.known.insert(servers.to_vec());
+        }
+    }
+
     /// Forgets the lists for which `is_used` is false.
     pub(super) fn retain(&self, is_used: impl Fn(&[SocketAddr]) -> bool) {
         let mut lists = self.lists();
@@ -75,9 +84,9 @@ impl NameserverHealth {
     }
 
     async fn ask(&self, servers: &[SocketAddr], is_known: bool) {
-        let replies = join_all(servers.iter().map(|server| exchange(*server, &QUERY, true))).await;
+        let replies = join_all(servers.iter().map(|server| responds(*server))).await;
 
-        if replies.iter().any(Option::is_some) {
+        if replies.contains(&true) {
             return self.note(servers, true);
         }
 
@@ -100,4 +109,9 @@ impl NameserverHealth {
     fn lists(&self) -> MutexGuard<'_, NameserverLists> {
         self.lists.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// Whether a nameserver replies at all.
+pub(super) async fn responds(server: SocketAddr) -> bool {
+    exchange(server, &QUERY, true).await.is_some()
 }

@@ -117,7 +117,7 @@ fn start() -> Rig<impl Fn(&str, Option<Service>)> {
         pod_cidrs: Vec::new(),
         foreign_pods: None,
         mode: ProxyMode::Nftables,
-        upstreams: Vec::new(),
+        upstreams: Default::default(),
         metrics: ProxyMetrics::default(),
         verdict: None,
     };

@@ -4,15 +4,12 @@
 use std::fs::File;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
-use std::time::Duration;
 
 use command::failure::{Failure, FailureContext};
-use netproxy::dns::{DnsResolver, DnsSockets, DnsZone, serve, system_resolvers};
+use netproxy::dns::{DnsResolver, DnsSockets, DnsUpstreams, DnsZone, OwnDnsAddresses, serve};
 use nix::sched::{CloneFlags, setns, unshare};
 use tokio_util::sync::CancellationToken;
 
-/// How often the machine's resolv.conf is read. It changes when the machine joins another network.
-const INTERVAL: Duration = Duration::from_secs(5);
 /// A domain that does not exist, for the resolver's own names.
 const NO_DOMAIN: &str = "kontiki.invalid";
 
@@ -74,16 +71,11 @@ impl MachineNamespaces {
             .build()?;
 
         runtime.block_on(async {
-            let reading = async {
-                loop {
-                    resolver.forward_to(system_resolvers(Ipv4Addr::UNSPECIFIED.into()));
-                    tokio::time::sleep(INTERVAL).await;
-                }
-            };
+            let upstreams = DnsUpstreams::default();
 
             tokio::select! {
                 result = serve(resolver.clone(), sockets, stop) => result,
-                () = reading => Ok(()),
+                () = upstreams.follow(OwnDnsAddresses::default(), &resolver) => Ok(()),
             }
         })
     }
