@@ -44,7 +44,7 @@ pub async fn check(context: &AgentContext, pod: &Pod) -> Result<(), String> {
                 let modules = shaping::missing_modules().join(", ");
 
                 lacking =
-                    format!("the kernel lacks the modules {modules}; install them, and restart kontiki");
+                    format!("the kernel lacks the modules {modules}; install them, and create the pod again");
 
                 &lacking
             }

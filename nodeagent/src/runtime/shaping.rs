@@ -3,18 +3,39 @@
 use std::fs::File;
 use std::io::{BufRead as _, BufReader};
 use std::path::Path;
-use std::sync::LazyLock;
+use std::sync::{Mutex, PoisonError};
+use std::time::SystemTime;
 
 const MODULES: [&str; 5] = ["sch_tbf", "sch_ingress", "cls_u32", "act_mirred", "ifb"];
 
-/// The modules that are known to be neither in the kernel nor loadable. The lists are read once, because they are long.
-pub fn missing_modules() -> &'static [&'static str] {
-    static MISSING: LazyLock<Vec<&str>> = LazyLock::new(|| {
-        let lists = Path::new("/lib/modules").join(&*rustix::system::uname().release().to_string_lossy());
-        missing(&lists, Path::new("/sys/module")).unwrap_or_default()
+/// The result of reading the lists of modules.
+struct ModuleSearch {
+    /// When modules.dep was written, which the installation of a module does.
+    listed: Option<SystemTime>,
+    missing: Vec<&'static str>,
+}
+
+/// The modules that are known to be neither in the kernel nor loadable. The lists are long, so they are read again only after
+/// a change.
+pub fn missing_modules() -> Vec<&'static str> {
+    static LAST: Mutex<Option<ModuleSearch>> = Mutex::new(None);
+
+    let lists = Path::new("/lib/modules").join(&*rustix::system::uname().release().to_string_lossy());
+    let listed = lists
+        .join("modules.dep")
+        .metadata()
+        .and_then(|file| file.modified())
+        .ok();
+
+    let mut last = LAST.lock().unwrap_or_else(PoisonError::into_inner);
+    last.take_if(|search| search.listed != listed);
+
+    let search = last.get_or_insert_with(|| ModuleSearch {
+        listed,
+        missing: missing(&lists, Path::new("/sys/module")).unwrap_or_default(),
     });
 
-    &MISSING
+    search.missing.clone()
 }
 
 /// `None` if the kernel's lists cannot be read.
