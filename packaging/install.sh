@@ -162,9 +162,11 @@ provide_for_node() {
 replace() {
     if cmp -s "$1" "$2"; then return 0; fi
     (umask 022 && mkdir -p "${2%/*}")
-    cp "$1" "${2%/*}/.${2##*/}.next"
-    chmod 755 "${2%/*}/.${2##*/}.next"
-    mv "${2%/*}/.${2##*/}.next" "$2"
+    # Another installation may run at the same time.
+    next=$(mktemp "${2%/*}/.${2##*/}.XXXXXX")
+    if cp "$1" "$next" && chmod 755 "$next" && mv "$next" "$2"; then return 0; fi
+    rm -f "$next"
+    fail "cannot write $2" "make room in ${2%/*}" 1
 }
 
 install_runtime() {
