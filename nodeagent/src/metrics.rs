@@ -108,6 +108,7 @@ struct AgentMetricsInner {
     sizes: DiskUsageCache,
     mounted: MountStatsCache,
     images_dir: Mutex<Option<std::path::PathBuf>>,
+    sandbox_problem: Mutex<Option<String>>,
     began: Timestamp,
 }
 
@@ -162,6 +163,7 @@ impl Default for AgentMetrics {
             sizes: DiskUsageCache::default(),
             mounted: MountStatsCache::default(),
             images_dir: Mutex::default(),
+            sandbox_problem: Mutex::default(),
             began: Timestamp::now(),
         }))
     }
@@ -189,6 +191,17 @@ impl AgentMetrics {
             .images_dir
             .lock()
             .unwrap_or_else(std::sync::PoisonError::into_inner) = Some(dir.to_owned());
+    }
+
+    /// Why the node can start no sandbox, if that is so.
+    pub fn sandbox_problem(&self) -> Option<String> {
+        let problem = self.0.sandbox_problem.lock();
+        problem.unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub(crate) fn set_sandbox_problem(&self, why: Option<String>) {
+        let problem = self.0.sandbox_problem.lock();
+        *problem.unwrap_or_else(PoisonError::into_inner) = why;
     }
 
     /// Sets the node whose pods are counted.

@@ -12,6 +12,7 @@ pub mod observed;
 pub mod pressure;
 pub mod probe;
 pub mod resources;
+pub mod sandbox_failures;
 pub mod spec;
 pub mod termination;
 pub mod waiting;

@@ -1,6 +1,10 @@
 //! Executes the actions of a plan. All decisions are in the plan.
 
+use std::sync::PoisonError;
+use std::time::Instant;
+
 use jiff::Timestamp;
+use proto::cri::PodSandboxConfig;
 
 use super::action::PodAction;
 use super::pod_sync::{ActionFailed, PodSync, START_RETRY, WorkerUpdate};
@@ -12,8 +16,9 @@ use crate::hardware::claims;
 use crate::hardware::grant::{self, HardwareError};
 use crate::logs::cleanup;
 use crate::model::resources::{self, PodTotals};
-use crate::model::spec;
 use crate::model::waiting::ContainerWaiting;
+use crate::model::{sandbox_failures, spec};
+use crate::runtime::RuntimeError;
 use crate::volumes;
 
 /// Executes the actions in order, until one fails or the sync is cancelled.
@@ -124,6 +129,7 @@ impl PodSync {
         };
 
         if let Err(error) = created {
+            self.context.sandbox_failed.notify_one();
             let message = format!("error making pod data directories: {error}");
 
             self.context
@@ -266,7 +272,7 @@ impl PodSync {
 
                 let cgroup_parent = self.context.cgroups.parent(pod);
                 let config = sandbox::config(pod, attempt, dns.config, cgroup_parent, &isolation, options);
-                let created = self.context.runtime.run_sandbox(config, isolation.handler).await;
+                let created = self.request_sandbox(config, isolation.handler).await;
                 created.map_err(|error| error.to_string())
             }
             Err(why) => Err(why),
@@ -287,6 +293,33 @@ impl PodSync {
         }
 
         Ok(())
+    }
+
+    /// Asks the runtime for a sandbox, and tells [`super::sandbox_trial`] the outcome.
+    async fn request_sandbox(
+        &self,
+        config: PodSandboxConfig,
+        handler: String,
+    ) -> Result<String, RuntimeError> {
+        let context = &self.context;
+        let is_ordinary = sandbox_failures::is_ordinary(&config, &handler);
+        let created = context.runtime.run_sandbox(config, handler).await;
+
+        if is_ordinary {
+            let failures = context.sandbox_failures.lock();
+            let mut failures = failures.unwrap_or_else(PoisonError::into_inner);
+
+            match &created {
+                Ok(_) => failures.on_start(),
+                Err(_) => failures.on_failure(spec::namespace(&self.pod), Instant::now()),
+            }
+        }
+
+        if created.is_err() {
+            context.sandbox_failed.notify_one();
+        }
+
+        created
     }
 
     async fn tear_down(&self) -> Result<(), ActionFailed> {

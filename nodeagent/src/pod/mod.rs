@@ -30,6 +30,7 @@ pub mod refresh;
 pub mod report;
 pub mod reset;
 pub mod resize;
+pub mod sandbox_trial;
 pub mod start;
 pub mod status;
 pub mod stop;

@@ -28,6 +28,16 @@ pub const SHARED_PLUGIN_DIR: &str = "/opt/cni/bin";
 /// Where an installed node writes its CNI configuration.
 pub const NETWORKS_DIR: &str = "/etc/cni/net.d";
 
+/// The socket of the containerd that an installation starts.
+pub const OWN_SOCKET: &str = "/run/kontiki-containerd/containerd.sock";
+
+/// The handler that this containerd always has.
+pub const DEFAULT_HANDLER: &str = "runc";
+/// The label of the nodes on which drop-ins add handlers.
+pub const DROP_INS_LABEL: &str = "kontiki.local/runtime-drop-ins";
+/// What precedes the name of a handler in its label.
+pub const HANDLER_LABEL_PREFIX: &str = "runtime.kontiki.local/";
+
 /// The handlers besides runc that get a RuntimeClass of their name, with their programs.
 pub const HANDLERS: [(&str, &str); 3] = [
     ("crun", "crun"),
@@ -37,7 +47,13 @@ pub const HANDLERS: [(&str, &str); 3] = [
 
 /// The label of the nodes whose runtime has a handler.
 pub fn handler_label(handler: &str) -> String {
-    format!("runtime.kontiki.local/{handler}")
+    format!("{HANDLER_LABEL_PREFIX}{handler}")
+}
+
+/// Whether a RuntimeClass can name this handler, which takes a DNS label.
+pub fn is_handler_name(name: &str) -> bool {
+    let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
+    (1..=63).contains(&name.len()) && name.bytes().all(is_allowed) && name.trim_matches('-') == name
 }
 
 /// The configuration of a runtime.
@@ -50,6 +66,10 @@ pub struct RuntimeReport {
     has_internal_loopback: bool,
     /// Whether a plugin of its networks gets the bandwidth of pods.
     pub(crate) limits_bandwidth: Option<bool>,
+    /// Whether its networks are known to have only the plugins of the built-in one.
+    pub(crate) has_standard_network: bool,
+    /// Whether it leaves OOM scores that root may not set.
+    pub restricts_oom_score: Option<bool>,
     /// The names of its handlers.
     pub handlers: Option<Vec<String>>,
 }
@@ -113,7 +133,20 @@ impl RuntimeReport {
             plugins.any(|plugin| plugin["Network"]["capabilities"]["bandwidth"] == true)
         };
 
+        let is_standard = |network: &Value| {
+            let mut plugins = list_at(&network["Config"], "Plugins").iter();
+
+            plugins.all(|plugin| {
+                let kind = str_at(plugin, "Network.type");
+                PLUGINS.contains(&kind) || kind == "bandwidth"
+            })
+        };
+
         RuntimeReport {
+            has_standard_network: cni["Networks"]
+                .as_array()
+                .is_some_and(|networks| networks.iter().all(is_standard)),
+            restricts_oom_score: config["restrictOOMScoreAdj"].as_bool(),
             limits_bandwidth: cni["Networks"]
                 .as_array()
                 .map(|networks| networks.iter().any(has_bandwidth)),
@@ -184,10 +217,17 @@ impl RuntimeReport {
     }
 }
 
+impl RuntimeError {
+    /// Whether a program listens on the socket, but does not serve CRI.
+    pub fn lacks_cri(&self) -> bool {
+        self.code == tonic::Code::Unimplemented
+    }
+}
+
 impl RuntimeProblem {
     /// Explains the error of a program that listens on the socket but does not serve CRI.
     pub fn of_error(error: &RuntimeError) -> Option<Self> {
-        (error.code == tonic::Code::Unimplemented).then(|| RuntimeProblem {
+        error.lacks_cri().then(|| RuntimeProblem {
             what: "the container runtime does not serve CRI v1: its plugin cri is disabled, as in Docker's configuration, \
                    or it is older than containerd 1.6"
                 .to_owned(),

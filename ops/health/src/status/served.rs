@@ -17,6 +17,7 @@ mod outcome;
 mod pods;
 mod pressure;
 mod reach;
+mod runtimes;
 mod services;
 mod sources;
 mod volumes;
