@@ -324,7 +324,7 @@ async fn label_handlers(context: &AgentContext, node: &Node) {
         .clone();
 
     let changes = known
-        .map(|known| handlers::labels_patch(node, &known))
+        .map(|known| handlers::labels_patch(node, &context.options.runtime_endpoint, &known))
         .unwrap_or_default();
 
     if !changes.is_empty()

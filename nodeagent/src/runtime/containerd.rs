@@ -24,16 +24,24 @@ pub fn pause_image_of_status(info: &HashMap<String, String>) -> Option<String> {
         .map(str::to_owned)
 }
 
-/// Returns the cgroup driver of the default runtime that containerd 1 reports with its status.
+/// Returns the cgroup driver that containerd 1 reports with its status. As in containerd 2, it is that of the default handler,
+/// unless that has another shim than runc's, as gVisor and Kata have.
 pub fn cgroup_driver_of_status(info: &HashMap<String, String>) -> Option<CgroupDriver> {
     let config: json_tree::Value = serde_json::from_str(info.get("config")?).ok()?;
     let containerd = &config["containerd"];
     let name = containerd["defaultRuntimeName"].as_str()?;
 
+    let runtimes = &containerd["runtimes"];
+    let others = runtimes.as_object().into_iter().flat_map(|all| all.values());
+    let mut handlers = std::iter::once(&runtimes[name]).chain(others);
+
+    let with_runc = handlers.find(|handler| {
+        let shim = handler["runtimeType"].as_str();
+        shim.is_none_or(|shim| shim.starts_with("io.containerd.runc."))
+    });
+
     // A runtime without the option uses the driver cgroupfs.
-    let is_systemd = containerd["runtimes"][name]["options"]["SystemdCgroup"]
-        .as_bool()
-        .unwrap_or(false);
+    let is_systemd = with_runc.is_some_and(|handler| handler["options"]["SystemdCgroup"] == true);
 
     Some(if is_systemd {
         CgroupDriver::Systemd
@@ -198,6 +206,16 @@ mod tests {
 
         assert_eq!(driver("null"), Some(CgroupDriver::Cgroupfs));
         assert_eq!(cgroup_driver_of_status(&HashMap::new()), None);
+    }
+
+    #[test]
+    fn a_default_runtime_with_another_shim_has_the_cgroup_driver_of_runc() {
+        let config = r#"{"containerd": {"defaultRuntimeName": "kata", "runtimes": {
+            "kata": {"runtimeType": "io.containerd.kata.v2"},
+            "runc": {"runtimeType": "io.containerd.runc.v2", "options": {"SystemdCgroup": true}}}}}"#;
+
+        let status = HashMap::from([("config".to_owned(), config.to_owned())]);
+        assert_eq!(cgroup_driver_of_status(&status), Some(CgroupDriver::Systemd));
     }
 
     #[test]
