@@ -3,6 +3,7 @@
 //! The functions in the submodules read the host. [`IntendedUse`] describes the server or node that the host is to run.
 
 pub mod cis;
+mod container;
 mod disk;
 mod kernel;
 mod ports;
@@ -22,6 +23,7 @@ pub use ports::user_of;
 use crate::finding::{HostCheckResult, HostFinding};
 use crate::own_runtime::{HOST_SOCKET, RuntimeChoice, SOCKET};
 use crate::role::ServiceRole;
+use crate::user_namespace;
 
 /// A difference of clocks that is worth a warning. Logs of several hosts are hard to compare beyond this.
 const CLOCK_WARNING: jiff::SignedDuration = jiff::SignedDuration::from_secs(2);
@@ -121,6 +123,10 @@ pub fn check(wanted: &IntendedUse) -> Vec<HostFinding> {
         findings.push(programs::check(wanted));
         findings.push(programs::check_volumes());
         findings.extend(runtime::check(wanted));
+
+        if user_namespace::is_inside() {
+            container::complete(&mut findings, wanted);
+        }
     }
 
     findings.extend(ports::check(&wanted.ports));

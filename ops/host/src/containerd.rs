@@ -80,11 +80,6 @@ pub(crate) fn has_plugins(folder: &Path) -> bool {
     PLUGINS.iter().all(|plugin| folder.join(plugin).exists())
 }
 
-/// Whether the kernel of this host has AppArmor.
-pub fn has_apparmor() -> bool {
-    Path::new("/sys/kernel/security/apparmor").exists()
-}
-
 fn is_program(file: &Path) -> bool {
     file.metadata()
         .is_ok_and(|file| file.is_file() && file.permissions().mode() & 0o111 != 0)

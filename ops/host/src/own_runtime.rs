@@ -4,8 +4,13 @@
 //! The unit is the record of the choice. A host that has run pods in another runtime never gets it by default: those pods
 //! would continue to run there, beside their copies.
 
-use std::hash::{DefaultHasher, Hash as _, Hasher as _};
-use std::path::Path;
+mod apply;
+mod daemon;
+mod drop_ins;
+mod follow;
+mod review;
+
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use command::failure::{Failure, FailureCode, FailureContext};
@@ -14,20 +19,21 @@ use command::shell;
 use nodeagent::runtime::report::{self, SHARED_PLUGIN_DIR};
 use nodeagent::{leftovers, selinux};
 
-use crate::cni_plugins;
 use crate::containerd::{self, ContainerdConfig};
-use crate::files::{UNIT as NODE_UNIT, replace};
+use crate::files::UNIT as NODE_UNIT;
+use crate::{cni_plugins, user_namespace};
+
+pub(crate) use daemon::{PackageError, RuntimeDaemon, examine};
+pub(crate) use drop_ins::DropInError;
 
 pub(crate) const SERVICE: &str = "kontiki-containerd";
 pub(crate) const UNIT: &str = "/etc/systemd/system/kontiki-containerd.service";
-pub(crate) const SOCKET: &str = "/run/kontiki-containerd/containerd.sock";
+pub(crate) const SOCKET: &str = report::OWN_SOCKET;
 /// The socket of the containerd that distributions and Docker start.
 pub(crate) const HOST_SOCKET: &str = "/run/containerd/containerd.sock";
 /// Not in the data directory, which users move, copy and replace while containers run.
-const DIR: &str = "/var/lib/kontiki-containerd";
+pub(crate) const DIR: &str = "/var/lib/kontiki-containerd";
 const CONFIG: &str = "/var/lib/kontiki-containerd/config.toml";
-/// Exists from a change of the configuration until containerd has been restarted with it.
-const OUTDATED: &str = "/var/lib/kontiki-containerd/outdated";
 const STATE: &str = "/run/kontiki-containerd";
 const PROXY: &str = "/etc/kontiki/proxy.env";
 /// The variables that the node has passed on. They precede those of [`PROXY`].
@@ -37,7 +43,6 @@ const COPIES: &str = "/var/lib/kontiki-containerd/cni-plugins";
 /// How long containerd may take to answer. It first finds all its containers.
 const START_MAX: Duration = Duration::from_secs(60);
 const POLL_PAUSE: Duration = Duration::from_millis(50);
-const CAP_SYS_RESOURCE: u32 = 24;
 
 /// The runtime of an installation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -103,10 +108,14 @@ pub(crate) fn is_used(endpoint: &Path) -> bool {
 }
 
 fn is_own(endpoint: &Path) -> bool {
+    socket_of(endpoint) == Path::new(SOCKET)
+}
+
+/// The path in an endpoint, which may be a URL.
+pub(crate) fn socket_of(endpoint: &Path) -> PathBuf {
     endpoint
         .strip_prefix("unix:")
         .map_or_else(|_| endpoint.to_owned(), |path| Path::new("/").join(path))
-        == Path::new(SOCKET)
 }
 
 /// The default of `--runtime-endpoint` on this host.
@@ -152,89 +161,55 @@ OOMScoreAdjust=-999
     )
 }
 
-/// Adapts the service to the host at the start of a node that uses it. After a failure, the node waits for its runtime.
+/// Call it at the start of a node. It adapts the service to the host, now and while the process runs, or watches a runtime that
+/// the user runs. After a failure, the node waits for its runtime.
 pub fn refresh(endpoint: &Path, has_own_network: bool) {
-    if is_used(endpoint)
-        && let Err(failure) = apply(has_own_network)
-    {
-        tracing::warn!(error = failure.summary(), "failed to start the service {SERVICE}");
+    if is_used(endpoint) {
+        follow::own(has_own_network);
+    } else {
+        follow::foreign(socket_of(endpoint));
     }
 }
 
 /// Starts the service, and waits until it answers.
 pub(crate) fn start(has_own_network: bool) -> Result<(), Failure> {
-    apply(has_own_network)
-        .and_then(|()| answering())
-        .map_err(|failure| {
-            let log = shell::run(&format!("journalctl --unit {SERVICE} --lines 10 --output cat"));
-            let why = format!("{}\n{}", failure.summary(), log.unwrap_or_default());
-
-            Failure::new(FailureCode::Other, "containerd does not start")
-                .why(why.trim())
-                .fix(format!("read its log with: journalctl -u {SERVICE}"))
-        })
-}
-
-/// Writes the configuration, and restarts containerd only if that has changed.
-fn apply(has_own_network: bool) -> Result<(), Failure> {
-    let has_selinux = selinux::is_enabled() && selinux::knows_containers();
-
-    for (folder, kind) in [(DIR, "container_var_lib_t"), (STATE, "container_var_run_t")] {
-        // Pods in user namespaces pass through both folders.
-        let mut builder = std::fs::DirBuilder::new();
-        let created = std::os::unix::fs::DirBuilderExt::mode(builder.recursive(true), 0o711).create(folder);
-        created.step(&format!("cannot create {folder}"))?;
-
-        if has_selinux {
-            selinux::label(Path::new(folder), kind);
+    let started = apply::apply(has_own_network).and_then(|unresolved| {
+        if let Some((_, detail)) = unresolved {
+            eprintln!("warning: {SERVICE} does not follow its programs or its settings: {detail}");
         }
-    }
 
-    let setup = of_host(plugins(has_own_network)?, has_selinux);
+        answering()
+    });
 
-    let text = format!(
-        "# Kontiki replaces this file. Program, unit and proxy: {:016x}\n{setup}",
-        inputs()
-    );
+    started.map_err(|failure| {
+        let log = shell::run(&format!("journalctl --unit {SERVICE} --lines 10 --output cat"));
+        let why = format!("{}\n{}", failure.summary(), log.unwrap_or_default());
 
-    if std::fs::read_to_string(CONFIG).ok().as_ref() != Some(&text) {
-        std::fs::write(OUTDATED, "")
-            .and_then(|()| replace(Path::new(CONFIG), durable::PRIVATE, &text))
-            .step(&format!("cannot write {CONFIG}"))?;
-    }
-
-    if !Path::new(OUTDATED).exists() {
-        return shell::run(&format!("systemctl start {SERVICE}")).map(drop);
-    }
-
-    tracing::debug!("the configuration of containerd has changed, restarting it");
-    shell::run(&format!("systemctl restart {SERVICE}"))?;
-    std::fs::remove_file(OUTDATED).step(&format!("cannot remove {OUTDATED}"))
+        Failure::new(FailureCode::Other, "containerd does not start")
+            .why(why.trim())
+            .fix(format!("read its log with: journalctl -u {SERVICE}"))
+    })
 }
 
-/// A hash of what containerd reads at its start besides its configuration.
-fn inputs() -> u64 {
-    let mut hasher = DefaultHasher::new();
-    (version(), std::fs::read(UNIT).ok(), std::fs::read(PROXY).ok()).hash(&mut hasher);
-    hasher.finish()
+/// What keeps the drop-ins of this host, or one of their settings, from taking effect with this containerd.
+pub(crate) fn drop_in_error(program: &Path) -> Option<DropInError> {
+    match review::review(program, &of_host(Path::new(SHARED_PLUGIN_DIR))) {
+        Ok(reviewed) => reviewed.ignored,
+        Err(error) => Some(error),
+    }
 }
 
-/// The version of the installed program.
-pub(crate) fn version() -> Option<String> {
-    let output = shell::run_parts(&[containerd::program("containerd")?.to_str()?, "--version"]).ok()?;
-
-    Some(
-        output
-            .split_whitespace()
-            .nth(2)?
-            .trim_start_matches('v')
-            .to_owned(),
-    )
+fn has_selinux() -> bool {
+    selinux::is_enabled() && selinux::knows_containers()
 }
 
-fn of_host(plugins: &Path, has_selinux: bool) -> ContainerdConfig {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+/// Containers outlast containerd, and their folders do too.
+fn has_containers() -> bool {
+    let tasks = std::fs::read_dir(Path::new(STATE).join("io.containerd.runtime.v2.task/k8s.io"));
+    tasks.is_ok_and(|mut tasks| tasks.next().is_some())
+}
 
+fn of_host(plugins: &Path) -> ContainerdConfig {
     ContainerdConfig {
         root: Path::new(DIR).join("root"),
         state: STATE.into(),
@@ -244,9 +219,9 @@ fn of_host(plugins: &Path, has_selinux: bool) -> ContainerdConfig {
         networks: report::NETWORKS_DIR.into(),
         handlers: containerd::handlers(),
         has_systemd_cgroups: has_systemd_cgroups(),
-        restricts_oom_score: !may_lower_oom_scores(&status),
-        has_apparmor: containerd::has_apparmor(),
-        has_selinux,
+        restricts_oom_score: !user_namespace::may_lower_oom_scores(),
+        has_apparmor: user_namespace::has_apparmor(),
+        has_selinux: has_selinux(),
     }
 }
 
@@ -285,14 +260,6 @@ fn plugins(has_own_network: bool) -> Result<&'static Path, Failure> {
     Ok(shared)
 }
 
-/// Root in a container often may not. `status` is the text of /proc/self/status.
-fn may_lower_oom_scores(status: &str) -> bool {
-    let set = status.lines().find_map(|line| line.strip_prefix("CapBnd:"));
-
-    set.and_then(|set| u64::from_str_radix(set.trim(), 16).ok())
-        .is_none_or(|set| (set >> CAP_SYS_RESOURCE) & 1 == 1)
-}
-
 fn answering() -> Result<(), Failure> {
     run(async {
         let began = Instant::now();
@@ -300,7 +267,7 @@ fn answering() -> Result<(), Failure> {
         loop {
             match report::ask(Path::new(SOCKET)).await {
                 Ok(_) => return Ok(()),
-                Err(error) if began.elapsed() > START_MAX => {
+                Err(error) if error.lacks_cri() || began.elapsed() > START_MAX => {
                     return Err(
                         Failure::new(FailureCode::TimedOut, "containerd does not answer").why(error.message)
                     );
@@ -334,9 +301,7 @@ pub(crate) fn remove_pods() -> Result<usize, Failure> {
         });
     };
 
-    let tasks = std::fs::read_dir(Path::new(STATE).join("io.containerd.runtime.v2.task/k8s.io"));
-
-    if tasks.is_ok_and(|mut tasks| tasks.next().is_some()) {
+    if has_containers() {
         return Err(
             Failure::new(FailureCode::Other, "cannot stop the containers of this host")
                 .why(failure.summary())
@@ -408,11 +373,5 @@ mod tests {
 
             assert_eq!(RuntimeChoice::of(false, endpoint, past), RuntimeChoice::NoNode);
         }
-    }
-
-    #[test]
-    fn oom_scores_are_restricted_without_the_capability() {
-        assert!(may_lower_oom_scores("CapEff:\t0\nCapBnd:\t000001ffffffffff\n"));
-        assert!(!may_lower_oom_scores("CapBnd:\t000001fffeffffff\n"));
     }
 }

@@ -7,10 +7,41 @@ pub const CNI_PLUGINS: &str = "containernetworking-plugins";
 
 /// The command for packages that are named as in Debian, with what to do if the distribution lacks one.
 pub fn advice(packages: &[&str]) -> String {
-    match (shell::find("apt-get"), shell::find("dnf")) {
-        (None, Some(_)) => with_dnf(packages),
-        _ => format!("apt-get install {}", packages.join(" ")),
+    let mut managers = ["apt-get", "dnf", "zypper"].into_iter();
+
+    match managers.find(|manager| shell::find(manager).is_some()) {
+        Some("dnf") => with_dnf(packages),
+        Some("zypper") => with_zypper(packages),
+        _ => with_apt(packages),
     }
+}
+
+/// Docker's package containerd.io provides containerd and runc, and conflicts with both. `install` would remove it, and Docker
+/// with it, whereas `satisfy` accepts it.
+fn with_apt(packages: &[&str]) -> String {
+    let verb = if has_runtime(packages) {
+        "satisfy"
+    } else {
+        "install"
+    };
+    format!("apt-get {verb} {}", packages.join(" "))
+}
+
+/// SUSE's Docker uses these packages too.
+fn with_zypper(packages: &[&str]) -> String {
+    let names = packages.iter().map(|package| match *package {
+        "containerd" => "containerd containerd-ctr",
+        CNI_PLUGINS => "cni-plugins",
+        "dbus" => "dbus-1",
+        "mount" => "util-linux",
+        other => other,
+    });
+
+    format!("zypper install {}", names.collect::<Vec<_>>().join(" "))
+}
+
+fn has_runtime(packages: &[&str]) -> bool {
+    packages.contains(&"containerd") || packages.contains(&"runc")
 }
 
 /// dnf installs nothing if one package is unknown, so those that RHEL may lack get commands of their own.
@@ -29,9 +60,9 @@ fn with_dnf(packages: &[&str]) -> String {
         .into_iter()
         .collect();
 
-    if packages.contains(&"containerd") || packages.contains(&"runc") {
+    if has_runtime(packages) {
         steps.push(
-            "dnf install containerd (RHEL: containerd.io from Docker's repository, which includes runc)"
+            "dnf install containerd (RHEL, or beside Docker: containerd.io from Docker's repository, which includes runc)"
                 .to_owned(),
         );
     }
@@ -44,4 +75,20 @@ fn with_dnf(packages: &[&str]) -> String {
     }
 
     steps.join("; ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_advice_replaces_the_runtime_of_docker() {
+        assert_eq!(with_apt(&["runc", "nftables"]), "apt-get satisfy runc nftables");
+        assert_eq!(with_apt(&["nftables"]), "apt-get install nftables");
+        assert!(with_dnf(&["runc"]).contains("beside Docker: containerd.io"));
+        assert_eq!(
+            with_zypper(&["runc", CNI_PLUGINS]),
+            "zypper install runc cni-plugins"
+        );
+    }
 }

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use command::failure::{Failure, FailureCode, FailureContext};
 use command::shell;
 use kontiki_host::containerd::{self, ContainerdConfig};
+use kontiki_host::user_namespace;
 
 use crate::cgroup;
 use crate::layout::HostLayout;
@@ -160,21 +161,6 @@ fn is_running(host: &HostLayout) -> bool {
     std::os::unix::net::UnixStream::connect(host.runtime_socket()).is_ok()
 }
 
-/// Whether a process that this one starts can lower its OOM score. Root in a container or a user namespace often cannot.
-pub fn may_lower_oom_scores() -> bool {
-    static ANSWER: std::sync::LazyLock<bool> = std::sync::LazyLock::new(|| {
-        let mut trial = Command::new("sh");
-
-        trial
-            .args(["-c", "echo -999 >/proc/self/oom_score_adj"])
-            .env("PATH", shell::path());
-
-        trial.output().is_ok_and(|output| output.status.success())
-    });
-
-    *ANSWER
-}
-
 fn setup(host: &HostLayout) -> ContainerdConfig {
     let dir = host.dir().join("containerd");
 
@@ -187,8 +173,8 @@ fn setup(host: &HostLayout) -> ContainerdConfig {
         networks: host.dir().join("cni/net.d"),
         handlers: containerd::handlers(),
         has_systemd_cgroups: false,
-        restricts_oom_score: !may_lower_oom_scores(),
-        has_apparmor: containerd::has_apparmor(),
+        restricts_oom_score: !user_namespace::may_lower_oom_scores(),
+        has_apparmor: user_namespace::has_apparmor(),
         // The files of a host are in an overlay, with the labels of the machine's user.
         has_selinux: false,
     }

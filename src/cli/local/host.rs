@@ -403,7 +403,7 @@ fn node(
         cni_data_dir: dir.join("cni/ipam"),
         cgroup_parent: format!("/{}/kubepods", host.cgroup()),
         // The machine may be a container whose root lacks the capability, and the demo works there too.
-        restrict_oom_score_adj: !containerd::may_lower_oom_scores(),
+        restrict_oom_score_adj: !kontiki_host::user_namespace::may_lower_oom_scores(),
         proxy_mode: settings.proxy_mode,
         name_servers: if settings.offline {
             Vec::new()

@@ -44,7 +44,7 @@ async fn a_node_joins_when_its_runtime_appears() -> Result<()> {
     machine
         .server
         .process()?
-        .runs_until(|log| log.contains("apt-get install"))?;
+        .runs_until(|log| log.contains("apt-get satisfy"))?;
 
     machine.start_runtime()?;
     check_settings(&machine.node(is_ready).await?);

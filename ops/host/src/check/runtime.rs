@@ -9,15 +9,13 @@ use nodeagent::runtime::report::{self, NETWORKS_DIR, RuntimeProblem, RuntimeRepo
 use nodeagent::selinux;
 
 use super::IntendedUse;
-use crate::containerd;
 use crate::finding::HostFinding;
-use crate::own_runtime::{self, SERVICE};
+use crate::own_runtime::{self, DropInError, PackageError, RuntimeDaemon, SERVICE};
 use crate::role::ServiceRole;
+use crate::{containerd, packages, user_namespace};
 
 const NAME: &str = "containerd";
 const PROGRAMS: [&str; 4] = ["containerd", "containerd-shim-runc-v2", "ctr", "runc"];
-/// The first version of containerd with version 1 of CRI.
-const VERSION_MIN: (u32, u32) = (1, 6);
 
 pub(super) fn check(wanted: &IntendedUse) -> Vec<HostFinding> {
     let mut findings = if wanted.has_own_runtime {
@@ -32,9 +30,11 @@ pub(super) fn check(wanted: &IntendedUse) -> Vec<HostFinding> {
         return findings;
     }
 
+    findings.extend(drop_ins());
+
     if own_runtime::has_systemd_cgroups() && shell::run("busctl --system status").is_err() {
         let text = "systemd cannot be reached through D-Bus, so pods get no cgroups";
-        let fix = "apt-get install dbus (or: dnf install dbus), then: systemctl start dbus";
+        let fix = format!("{}, then: systemctl start dbus", packages::advice(&["dbus"]));
         findings.push(HostFinding::fail("dbus", text, fix));
     }
 
@@ -54,7 +54,7 @@ pub(super) fn check(wanted: &IntendedUse) -> Vec<HostFinding> {
 fn installation() -> String {
     format!(
         "{}, or set --runtime-endpoint",
-        crate::packages::advice(&["containerd", "runc"])
+        packages::advice(&["containerd", "runc"])
     )
 }
 
@@ -73,18 +73,26 @@ fn own(wanted: &IntendedUse) -> HostFinding {
         return absent(wanted, text, &installation());
     }
 
-    let Some(version) = own_runtime::version() else {
-        return HostFinding::fail(NAME, "`containerd --version` fails", "install containerd again");
-    };
+    let program = containerd::program("containerd").unwrap_or_default();
 
-    if is_too_old(&version) {
-        let text = format!("containerd {version} is too old");
-        return HostFinding::fail(NAME, text, "install containerd 1.6 or newer");
-    }
+    let version = match own_runtime::examine(&program) {
+        Ok(version) => version,
+        Err(error) => return of_package(&error),
+    };
 
     if !own_runtime::is_installed() {
         let text = format!("containerd {version} is installed; `kontiki install` starts it as {SERVICE}");
         return HostFinding::ok(NAME, text);
+    }
+
+    let daemon = RuntimeDaemon::at(Path::new(own_runtime::SOCKET));
+
+    if let Some(later) = daemon.and_then(|daemon| daemon.version_after(&version)) {
+        return HostFinding::warn(
+            NAME,
+            format!("containerd {later} runs, and the installed {version} may end its containers"),
+            format!("drain the node, then: systemctl restart {SERVICE}"),
+        );
     }
 
     match run(async { Ok(report::ask(&wanted.runtime_endpoint).await) }) {
@@ -96,6 +104,44 @@ fn own(wanted: &IntendedUse) -> HostFinding {
             format!("systemctl restart kontiki; read the log with: journalctl -u {SERVICE}"),
         ),
     }
+}
+
+fn of_package(error: &PackageError) -> HostFinding {
+    let text = error.to_string();
+
+    match error {
+        PackageError::TooOld(_) => HostFinding::fail(NAME, text, "install containerd 1.6 or newer"),
+        PackageError::Missing(_) | PackageError::Unusable(_) => {
+            HostFinding::fail(NAME, text, "install containerd again")
+        }
+        // Some pairs of series work together.
+        PackageError::Mixed { .. } => HostFinding::warn(
+            NAME,
+            text,
+            "complete the upgrade of the package, or remove the older program from the search path",
+        ),
+    }
+}
+
+fn drop_ins() -> Option<HostFinding> {
+    const NAME: &str = "drop-ins";
+
+    // Only root may be able to read the files, and the finding about the programs precedes this one.
+    if !nix::unistd::geteuid().is_root() {
+        return None;
+    }
+
+    let error = own_runtime::drop_in_error(&containerd::program("containerd")?)?;
+    let text = error.to_string();
+
+    Some(match error {
+        DropInError::Ignored { .. } => HostFinding::warn(NAME, text, "correct or remove the setting"),
+        _ => HostFinding::fail(
+            NAME,
+            text,
+            "correct or remove the file; until then, containerd keeps the last drop-ins that worked",
+        ),
+    })
 }
 
 fn foreign(wanted: &IntendedUse) -> Vec<HostFinding> {
@@ -132,9 +178,33 @@ fn foreign(wanted: &IntendedUse) -> Vec<HostFinding> {
         }
     };
 
-    std::iter::once(answers(&name, socket))
+    let daemon = RuntimeDaemon::at(&own_runtime::socket_of(socket));
+
+    let state = match daemon.and_then(|daemon| daemon.replaced_program()) {
+        Some(program) => HostFinding::warn(
+            NAME,
+            format!("{name} still runs, although {program} was replaced; new pods may not start"),
+            "restart containerd or your other runtime, as in: systemctl restart containerd",
+        ),
+        None => answers(&name, socket),
+    };
+
+    std::iter::once(state)
         .chain(wanted.has_own_network.then(|| network(&report)))
+        .chain(oom_scores(&report))
         .collect()
+}
+
+fn oom_scores(report: &RuntimeReport) -> Option<HostFinding> {
+    let lowers_scores = report.restricts_oom_score == Some(false);
+
+    (lowers_scores && user_namespace::is_inside()).then(|| {
+        HostFinding::fail(
+            "oom-scores",
+            "containerd lowers OOM scores, which fails in an unprivileged container, so it starts no pod",
+            "set restrict_oom_score_adj = true in containerd's configuration and restart it",
+        )
+    })
 }
 
 fn network(report: &RuntimeReport) -> HostFinding {
@@ -201,36 +271,5 @@ fn absent(wanted: &IntendedUse, text: String, fix: &str) -> HostFinding {
             text,
             format!("{fix}; for a server without pods: --no-agent"),
         ),
-    }
-}
-
-/// A version that is not made of numbers is not refused.
-fn is_too_old(version: &str) -> bool {
-    let mut numbers = version.split('.').map(|number| number.parse::<u32>().ok());
-
-    numbers
-        .next()
-        .flatten()
-        .zip(numbers.next().flatten())
-        .is_some_and(|version| version < VERSION_MIN)
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn versions_before_the_first_stable_cri_are_too_old() {
-        let versions = [
-            "1.4.13~ds1",
-            "1.5.9-0ubuntu3",
-            "1.6.20~ds1",
-            "1.10.0",
-            "2.1.9+unknown",
-            "main",
-        ];
-
-        assert_eq!(
-            versions.map(super::is_too_old),
-            [true, true, false, false, false, false]
-        );
     }
 }
