@@ -78,8 +78,9 @@ pub(super) async fn backups(
 
     let init = WorkerJob::Maintain {
         key: key.clone(),
-        task: RepositoryTask::Init {
+        task: RepositoryTask::Prepare {
             password: PASSWORD.to_owned(),
+            suspects: Vec::new(),
         },
     };
 

@@ -1,7 +1,7 @@
 //! Keeps on a server's disk the files that each backup of a volume reads: the snapshots, the index, and the packs of directories.
 //!
 //! Without it, a backup would download two files for each backup that is kept. The name of such a file is the hash of its content,
-//! so a copy is never outdated. Which files exist is always asked of the storage.
+//! so a copy is never outdated. Which files exist, and their sizes, is always asked of the storage.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -55,6 +55,14 @@ impl CachedStorage {
             .for_each(|path| drop(fs::remove_file(path)));
     }
 
+    fn sizes(&self) -> BTreeMap<Id, u64> {
+        let present = fs::read_dir(&self.directory).into_iter().flatten().flatten();
+
+        present
+            .filter_map(|file| Some((id_of(file.file_name().to_str()?)?, file.metadata().ok()?.len())))
+            .collect()
+    }
+
     fn path(&self, id: Id) -> PathBuf {
         self.directory.join(id.to_hex().as_str())
     }
@@ -78,8 +86,21 @@ impl CachedStorage {
 }
 
 impl RepositoryStorage for CachedStorage {
+    /// The copy of a file that the storage has truncated would hide that from a repair, so it is dropped.
     fn list(&self, directory: &str) -> io::Result<Vec<(String, u64)>> {
-        self.storage.list(directory)
+        let listed = self.storage.list(directory)?;
+        let copies = self.sizes();
+
+        for (path, bytes) in &listed {
+            if let Some(id) = id_of(path)
+                && copies.get(&id).is_some_and(|copy| copy != bytes)
+            {
+                // Another backup may have removed it.
+                let _ = fs::remove_file(self.path(id));
+            }
+        }
+
+        Ok(listed)
     }
 
     /// A backup reads only the packs of directories as a whole.

@@ -91,10 +91,13 @@ pub struct ScratchSpace {
 /// Work on a repository.
 #[derive(Clone, Serialize, Deserialize)]
 pub enum RepositoryTask {
-    /// Creates the repository, or what an interrupted attempt has left out. Several servers may do this at once.
-    Init {
+    /// Creates the repository, or repairs it so that the next backup uploads what the destination has lost. Several servers may
+    /// do this at once.
+    Prepare {
         /// Opens the repository with restic.
         password: String,
+        /// The paths of the files that a verification has found damaged.
+        suspects: Vec<String>,
     },
     /// Lists the snapshots, the oldest first. A repository that does not exist has none.
     Snapshots,
@@ -126,7 +129,7 @@ impl DataSubset {
 impl std::fmt::Debug for RepositoryTask {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         formatter.write_str(match self {
-            Self::Init { .. } => "Init",
+            Self::Prepare { .. } => "Prepare",
             Self::Snapshots => "Snapshots",
             Self::Prune { .. } => "Prune",
             Self::Verify(_) => "Verify",

@@ -11,8 +11,10 @@ mod gaps;
 mod maintenance;
 mod nodes;
 mod packs;
+mod repair;
 mod restore;
 mod source;
+mod trees;
 
 pub(crate) use self::backup::back_up;
 pub(crate) use self::maintenance::maintain;

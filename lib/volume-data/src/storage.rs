@@ -34,15 +34,6 @@ pub trait RepositoryStorage: Send + Sync + 'static {
     fn remove(&self, path: &str) -> io::Result<()>;
 }
 
-/// Whether [`crate::jobs::Task::Init`] has nothing to do.
-///
-/// # Errors
-/// The storage cannot be read.
-pub fn is_initialized(storage: &dyn RepositoryStorage) -> io::Result<bool> {
-    let is_key = |(path, _): &(String, u64)| crate::requests::id_of(path).is_some();
-    Ok(exists(storage, "config")? && storage.list("keys")?.iter().any(is_key))
-}
-
 pub(crate) fn exists(storage: &dyn RepositoryStorage, path: &str) -> io::Result<bool> {
     match storage.read(path, Some(0..1)) {
         Ok(_) => Ok(true),

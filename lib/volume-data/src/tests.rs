@@ -3,6 +3,7 @@
 mod backups;
 mod clones;
 mod confinement;
+mod repairs;
 mod repositories;
 mod transfers;
 mod trees;
@@ -152,8 +153,9 @@ impl Site {
 
             maintain(
                 &repository,
-                RepositoryTask::Init {
+                RepositoryTask::Prepare {
                     password: PASSWORD.to_owned(),
+                    suspects: Vec::new(),
                 },
             )
             .unwrap();

@@ -1,7 +1,8 @@
 //! One repository as rustic sees it: passes its reads and writes to the server, and saves round trips.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::ops::Range;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use api_objects::ids;
@@ -23,7 +24,7 @@ const CACHE_BYTES_MAX: usize = 32 << 20;
 pub(super) struct RusticBackend {
     link: Arc<WorkerPipes>,
     number: usize,
-    credentials: Credentials,
+    key: MasterKey,
     cache: Mutex<FileCache>,
     /// Blobs that are about to be read, by pack and offset.
     prefetched: Mutex<HashMap<(Id, u32), Bytes>>,
@@ -31,6 +32,7 @@ pub(super) struct RusticBackend {
     drafts: Mutex<Vec<(RepositoryFileName, Bytes)>>,
     /// The first error. rustic ignores some errors, and replaces others with their consequences.
     failure: Mutex<Option<WorkerError>>,
+    hides_damaged_index: AtomicBool,
 }
 
 /// Whole files. The oldest is evicted first.
@@ -59,12 +61,26 @@ impl RusticBackend {
         Ok(Arc::new(Self {
             link: link.clone(),
             number,
-            credentials: Credentials::Masterkey(master),
+            key: master,
             cache: Mutex::default(),
             prefetched: Mutex::default(),
             drafts: Mutex::default(),
             failure: Mutex::default(),
+            hides_damaged_index: AtomicBool::new(false),
         }))
+    }
+
+    pub fn key(&self) -> &MasterKey {
+        &self.key
+    }
+
+    fn credentials(&self) -> Credentials {
+        Credentials::Masterkey(self.key.clone())
+    }
+
+    /// From now on, rustic does not see the index files that it could not read.
+    pub fn hide_damaged_index(&self) {
+        self.hides_damaged_index.store(true, Ordering::Relaxed);
     }
 
     pub fn exists(&self) -> Result<bool> {
@@ -92,7 +108,7 @@ impl RusticBackend {
             ));
         }
 
-        self.unopened()?.open(&self.credentials).map_err(|_| {
+        self.unopened()?.open(&self.credentials()).map_err(|_| {
             WorkerError::Damaged("cannot decrypt the configuration of the repository: it is damaged, or was written with other keys".to_owned())
         })
     }
@@ -100,7 +116,7 @@ impl RusticBackend {
     pub fn create(self: &Arc<Self>, configuration: ConfigFile) -> Result<Repository<OpenStatus>> {
         let created =
             self.unopened()?
-                .init_with_config(&self.credentials, &KeyOptions::default(), configuration);
+                .init_with_config(&self.credentials(), &KeyOptions::default(), configuration);
 
         self.explain("create the repository", created)
     }
@@ -166,6 +182,33 @@ impl RusticBackend {
             .request(&operation, self.number, StorageOperation::List(kind), &[])?;
 
         serde_json::from_slice(&listed.unwrap_or_default()).cannot(&operation)
+    }
+
+    pub fn ids(&self, kind: RepositoryFileKind) -> Result<BTreeSet<Id>> {
+        Ok(self.files(kind)?.into_iter().map(|(id, _)| id).collect())
+    }
+
+    fn intact_files(&self, kind: RepositoryFileKind) -> Result<Vec<(Id, u32)>> {
+        let mut intact = Vec::new();
+
+        for (id, bytes) in self.files(kind)? {
+            let name = RepositoryFileName { kind, id };
+
+            if self.fetch(name)?.is_some_and(|content| name.fits(&content)) {
+                intact.push((id, bytes));
+            }
+        }
+
+        Ok(intact)
+    }
+
+    pub fn remove_file(&self, name: RepositoryFileName) -> Result<()> {
+        let operation = format!("remove {} from the destination", name.path());
+        lock(&self.cache).remove(name);
+
+        self.link
+            .request(&operation, self.number, StorageOperation::Remove(name), &[])
+            .map(drop)
     }
 
     /// Reads a file, and checks it against its name.
@@ -242,7 +285,7 @@ impl RusticBackend {
     }
 
     /// Reads a file without checking it. Only snapshots are cached if they are damaged, and these are checked at each use.
-    fn fetch(&self, name: RepositoryFileName) -> Result<Option<Bytes>> {
+    pub fn fetch(&self, name: RepositoryFileName) -> Result<Option<Bytes>> {
         if let Some(content) = lock(&self.cache).files.get(&name) {
             return Ok(Some(content.clone()));
         }
@@ -303,6 +346,9 @@ impl ReadBackend for RusticBackend {
                     .into_iter()
                     .collect::<Vec<_>>()
             }),
+            RepositoryFileKind::Index if self.hides_damaged_index.load(Ordering::Relaxed) => {
+                self.intact_files(RepositoryFileKind::Index)
+            }
             kind => self.files(kind),
         })
     }
@@ -389,18 +435,15 @@ impl WriteBackend for RusticBackend {
     }
 
     fn remove(&self, file_type: FileType, id: &Id, _cacheable: bool) -> RusticResult<()> {
-        let name = name(file_type, id);
-        let operation = format!("remove {} from the destination", name.path());
-
-        self.noted(
-            self.link
-                .request(&operation, self.number, StorageOperation::Remove(name), &[])
-                .map(drop),
-        )
+        self.noted(self.remove_file(name(file_type, id)))
     }
 }
 
 impl FileCache {
+    fn remove(&mut self, name: RepositoryFileName) {
+        self.bytes -= self.files.remove(&name).map_or(0, |content| content.len());
+    }
+
     fn insert(&mut self, name: RepositoryFileName, content: Bytes) {
         if self.files.contains_key(&name) {
             return;

@@ -12,6 +12,7 @@ use super::TOP;
 use super::backend::{RusticBackend, describe};
 use super::gaps::{self, HOLE_BYTES_MAX};
 use super::source::ListingSource;
+use super::trees::TreeCheck;
 use crate::failure::{Result, WorkerError};
 use crate::instant::{FileListing, PassCopier, PassThresholds, PointInTimeCopy};
 use crate::jobs::{BackupVolume, ScratchSpace};
@@ -21,8 +22,10 @@ use crate::volume_commands::{QuiesceMode, ResticSnapshot, VolumeCommandOutcome};
 struct Archiver {
     link: Arc<WorkerPipes>,
     backend: Arc<RusticBackend>,
-    /// The newest earlier backup.
+    /// The newest earlier backup, if all its directories can be read.
     parent: Option<SnapshotId>,
+    /// Whether the newest earlier backup lacks a directory.
+    follows_damage: bool,
     /// The result of the last pass.
     draft: Option<SnapshotFile>,
 }
@@ -40,15 +43,16 @@ pub(crate) fn back_up(
     for (number, volume) in volumes.iter().enumerate() {
         let backend = RusticBackend::new(link, number, &volume.key)?;
 
-        let parent = backend
-            .snapshots(&mut warnings)?
-            .last()
-            .map(|snapshot| snapshot.id);
+        let (parent, follows_damage) = match backend.snapshots(&mut warnings)?.pop() {
+            Some(newest) if has_directories(&backend, &newest)? => (Some(newest.id), false),
+            newest => (None, newest.is_some()),
+        };
 
         archivers.push(Archiver {
             link: link.clone(),
             backend,
             parent,
+            follows_damage,
             draft: None,
         });
     }
@@ -80,9 +84,25 @@ pub(crate) fn back_up(
     })
 }
 
+/// rustic reads a file again if the index lacks one of its blobs. But it stores no directory that is equal to that of the parent,
+/// also if the repository has lost it.
+fn has_directories(backend: &Arc<RusticBackend>, snapshot: &SnapshotFile) -> Result<bool> {
+    let repository = backend.indexed(Repository::to_indexed_ids)?;
+    TreeCheck::new(backend, &repository, &|_| true).is_whole(snapshot.tree)
+}
+
 impl Archiver {
     fn publish(self, time: Timestamp, host: &str, tags: &[String]) -> Result<ResticSnapshot> {
         let mut snapshot = self.draft.expect("each volume has a live pass");
+
+        // The index still names a directory whose pack is damaged, if that has the right size.
+        if self.follows_damage && !has_directories(&self.backend, &snapshot)? {
+            return Err(WorkerError::Damaged(
+                "the backup needs a damaged file of the destination; run `kontiki backup verify`, and the next backup replaces it"
+                    .to_owned(),
+            ));
+        }
+
         snapshot.time = time.to_zoned(TimeZone::UTC);
         snapshot.hostname = host.to_owned();
         snapshot.parent = self.parent;

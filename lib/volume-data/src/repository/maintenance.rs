@@ -1,9 +1,9 @@
-//! Creates, lists, prunes and verifies a repository.
+//! Prepares, lists, prunes and verifies a repository.
 //!
 //! No task takes a lock. A prune writes new packs and index files before it removes old ones, and deletes a pack only if an earlier
 //! prune has marked it and no snapshot has come to use it since.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,14 +11,20 @@ use std::time::Duration;
 use api_objects::ids;
 use jiff::{SignedDuration, Span};
 use rustic_core::repofile::{Chunker, ConfigFile, SnapshotId};
-use rustic_core::{CheckOptions, CheckResults, Id, KeyOptions, LimitOption, PruneOptions, ReadSubsetOption};
+use rustic_core::{
+    CheckOptions, CheckResults, DataId, Id, KeyOptions, LimitOption, PruneOptions, ReadSubsetOption,
+    Repository,
+};
 
 use super::BLOB_BYTES;
 use super::backend::{RusticBackend, describe, one_line};
+use super::packs::Packer;
+use super::repair::{damaged_content, repair_index};
+use super::trees::TreeCheck;
 use crate::failure::{ErrorContext as _, Result, WorkerError};
 use crate::jobs::{DataSubset, RepositoryTask};
 use crate::link::WorkerPipes;
-use crate::requests::{RepositoryFileKind, RepositoryFileName, StorageOperation, hash};
+use crate::requests::{RepositoryFileKind, RepositoryFileName, StorageOperation, hash, id_of};
 use crate::volume_commands::{RepositoryKey, VolumeCommandOutcome};
 
 /// rustic holds up to eight packs in memory, and a server one for each stream.
@@ -31,6 +37,8 @@ const POLYNOMIAL: u64 = 0x003D_A335_8B4D_C173;
 pub(super) const COMPRESSION: i32 = 1;
 /// A backup that ends during each of this many prunes in a row is left to the next task.
 const PRUNES_MAX: usize = 4;
+/// A verification names this many of the snapshots that lack data.
+const NAMED_SNAPSHOTS_MAX: usize = 5;
 
 pub(crate) fn maintain(
     link: &Arc<WorkerPipes>,
@@ -40,9 +48,7 @@ pub(crate) fn maintain(
     let backend = RusticBackend::new(link, 0, key)?;
 
     match task {
-        RepositoryTask::Init { password } => {
-            init(&backend, key, password).map(|()| VolumeCommandOutcome::default())
-        }
+        RepositoryTask::Prepare { password, suspects } => prepare(&backend, key, password, suspects),
         RepositoryTask::Snapshots | RepositoryTask::Prune { .. } if is_unused(&backend)? => {
             Ok(VolumeCommandOutcome::default())
         }
@@ -59,13 +65,68 @@ fn is_unused(backend: &RusticBackend) -> Result<bool> {
     Ok(!backend.exists()? && backend.files(RepositoryFileKind::Snapshot)?.is_empty())
 }
 
-fn init(backend: &Arc<RusticBackend>, key: &RepositoryKey, password: &str) -> Result<()> {
-    if !backend.exists()? {
-        if !is_unused(backend)? {
+fn prepare(
+    backend: &Arc<RusticBackend>,
+    key: &RepositoryKey,
+    password: &str,
+    suspects: &[String],
+) -> Result<VolumeCommandOutcome> {
+    prepare_configuration(backend, key)?;
+    prepare_key_file(backend, password)?;
+
+    let suspects = suspects.iter().filter_map(|path| id_of(path)).collect();
+    let warning = repair_index(backend, &suspects)?;
+
+    Ok(VolumeCommandOutcome {
+        warnings: warning.into_iter().collect(),
+        ..VolumeCommandOutcome::default()
+    })
+}
+
+/// A lost or damaged configuration is replaced only if a snapshot shows that the key is the right one.
+fn prepare_configuration(backend: &Arc<RusticBackend>, key: &RepositoryKey) -> Result<()> {
+    let name = RepositoryFileName {
+        kind: RepositoryFileKind::Config,
+        id: Id::default(),
+    };
+
+    match backend.fetch(name)? {
+        Some(content) if Packer::new(backend, backend.key()).open(&content).is_some() => return Ok(()),
+        Some(_) if opens_a_snapshot(backend)? => backend.remove_file(name)?,
+        Some(_) => return backend.open().map(drop),
+        None if is_unused(backend)? || opens_a_snapshot(backend)? => {}
+        None => {
             return Err(WorkerError::Damaged("the repository has snapshots, but its file config is missing; put it back, or move the repository away".to_owned()));
         }
+    }
 
-        backend.create(configuration(key))?;
+    backend.create(configuration(key)).map(drop)
+}
+
+fn opens_a_snapshot(backend: &RusticBackend) -> Result<bool> {
+    let kind = RepositoryFileKind::Snapshot;
+    let packer = Packer::new(backend, backend.key());
+
+    for id in backend.ids(kind)? {
+        let content = backend.fetch(RepositoryFileName { kind, id })?;
+
+        if content.is_some_and(|content| packer.open(&content).is_some()) {
+            return Ok(true);
+        }
+    }
+
+    Ok(false)
+}
+
+fn prepare_key_file(backend: &Arc<RusticBackend>, password: &str) -> Result<()> {
+    let kind = RepositoryFileKind::Key;
+
+    for id in backend.ids(kind)? {
+        let name = RepositoryFileName { kind, id };
+
+        if damaged_content(backend, name)?.is_some() {
+            backend.remove_file(name)?;
+        }
     }
 
     let repository = backend.open()?;
@@ -145,11 +206,11 @@ fn prune(backend: &Arc<RusticBackend>, forget: &[ids::SnapshotId], grace: Durati
     let mut result = if grace.is_zero() { once() } else { Ok(()) };
 
     for _ in 0..PRUNES_MAX {
-        let before = ids(backend, RepositoryFileKind::Snapshot)?;
+        let before = backend.ids(RepositoryFileKind::Snapshot)?;
         result = result.and(once());
 
         // A backup that has ended meanwhile may use packs that are now marked. Another prune removes these marks.
-        if ids(backend, RepositoryFileKind::Snapshot)?.is_subset(&before) {
+        if backend.ids(RepositoryFileKind::Snapshot)?.is_subset(&before) {
             break;
         }
     }
@@ -169,22 +230,70 @@ fn verify(link: &WorkerPipes, backend: &Arc<RusticBackend>, share: DataSubset) -
 
     let known = || {
         Ok::<_, WorkerError>(
-            &ids(backend, RepositoryFileKind::Index)? | &ids(backend, RepositoryFileKind::Snapshot)?,
+            &backend.ids(RepositoryFileKind::Index)? | &backend.ids(RepositoryFileKind::Snapshot)?,
         )
     };
 
     let before = known()?;
 
-    match check(backend, share) {
+    let checked = match check(backend, share) {
         // A prune has removed files under the check.
         Err(_) if !before.is_subset(&known()?) => check(backend, share),
         result => result,
+    };
+
+    // If the index is unreadable, the first reason is all that is known.
+    if let Err(WorkerError::Damaged(reason)) = &checked
+        && let Ok(Some(incomplete)) = describe_incomplete(backend)
+    {
+        return Err(WorkerError::Damaged(format!("{incomplete}; {reason}")));
     }
+
+    checked
+}
+
+/// Names the snapshots that lack data, the newest first.
+fn describe_incomplete(backend: &Arc<RusticBackend>) -> Result<Option<String>> {
+    let repository = backend.indexed(Repository::to_indexed)?;
+    let packs: BTreeMap<Id, u32> = backend.files(RepositoryFileKind::Pack)?.into_iter().collect();
+
+    let has_blob = |id: &DataId| {
+        repository.get_index_entry(id).is_ok_and(|entry| {
+            let end = entry.location.offset.saturating_add(entry.location.length);
+            packs.get(&*entry.pack).is_some_and(|bytes| *bytes >= end)
+        })
+    };
+
+    let snapshots = backend.snapshots(&mut Vec::new())?;
+    let mut check = TreeCheck::new(backend, &repository, &has_blob);
+    let mut incomplete = Vec::new();
+
+    for snapshot in snapshots.iter().rev() {
+        if !check.is_whole(snapshot.tree)? {
+            let id = snapshot.id.to_hex();
+            incomplete.push(format!("{:.8} of {:.0}", id.as_str(), snapshot.time.timestamp()));
+        }
+    }
+
+    let count = incomplete.len();
+
+    if count > NAMED_SNAPSHOTS_MAX {
+        incomplete.truncate(NAMED_SNAPSHOTS_MAX);
+        incomplete.push("and earlier ones".to_owned());
+    }
+
+    Ok((count > 0).then(|| {
+        format!(
+            "data is missing in {count} of {} backups ({})",
+            snapshots.len(),
+            incomplete.join(", ")
+        )
+    }))
 }
 
 fn check(backend: &Arc<RusticBackend>, DataSubset { number, of }: DataSubset) -> Result<()> {
     let repository = backend.open()?;
-    let keys = ids(backend, RepositoryFileKind::Key)?;
+    let keys = backend.ids(RepositoryFileKind::Key)?;
 
     keys.iter().try_for_each(|id| {
         backend
@@ -195,7 +304,7 @@ fn check(backend: &Arc<RusticBackend>, DataSubset { number, of }: DataSubset) ->
             .map(drop)
     })?;
 
-    if keys.is_empty() && !ids(backend, RepositoryFileKind::Snapshot)?.is_empty() {
+    if keys.is_empty() && !backend.ids(RepositoryFileKind::Snapshot)?.is_empty() {
         return Err(WorkerError::Damaged(
             "the repository has no key file, so restic cannot open it".to_owned(),
         ));
@@ -236,8 +345,4 @@ fn verdict(results: &CheckResults) -> Result<()> {
         "the repository is damaged: {first} (errors: {})",
         errors.count() + 1
     )))
-}
-
-fn ids(backend: &RusticBackend, kind: RepositoryFileKind) -> Result<BTreeSet<Id>> {
-    Ok(backend.files(kind)?.into_iter().map(|(id, _)| id).collect())
 }

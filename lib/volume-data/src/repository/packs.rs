@@ -1,5 +1,5 @@
-//! Adds blobs to a repository in packs of their own, for which rustic has no public function. The formats are in the section
-//! "Design" of restic's manual.
+//! Writes packs and index files, and reads packs without an index, for which rustic has no public functions. The formats are in
+//! the section "Design" of restic's manual.
 
 use std::collections::BTreeSet;
 use std::io::Read;
@@ -8,7 +8,7 @@ use aes256ctr_poly1305aes::Aes256CtrPoly1305Aes;
 use aes256ctr_poly1305aes::aead::{Aead as _, Nonce};
 use bytes::Bytes;
 use rustic_core::Id;
-use rustic_core::repofile::{BlobType, MasterKey};
+use rustic_core::repofile::{BlobType, IndexBlob, MasterKey};
 use serde_json::{Value, json};
 
 use super::backend::RusticBackend;
@@ -85,7 +85,83 @@ impl<'a> Packer<'a> {
         self.send(BlobType::Data)
             .and_then(|()| self.send(BlobType::Tree))?;
 
-        let index = self.seal(json!({ "packs": self.sent }).to_string().as_bytes())?;
+        self.add_index_file(&json!({ "packs": self.sent }))
+    }
+
+    /// Whether no blob was added.
+    pub fn is_empty(&self) -> bool {
+        self.sent.is_empty() && self.data.blobs.is_empty() && self.trees.blobs.is_empty()
+    }
+
+    /// Adds those blobs of a damaged pack that are intact.
+    pub fn salvage(&mut self, content: &[u8], blobs: &[IndexBlob]) -> Result<()> {
+        for blob in blobs {
+            if let Some(plain) = self.read_blob(content, blob) {
+                self.add(blob.tpe, (*blob.id, plain.len()), &plain[..])?;
+            }
+        }
+
+        Ok(())
+    }
+
+    fn read_blob(&self, content: &[u8], blob: &IndexBlob) -> Option<Vec<u8>> {
+        let rest = content.get(blob.location.offset as usize..)?;
+        let stored = self.open(rest.get(..blob.location.length as usize)?)?;
+
+        let plain = match blob.location.uncompressed_length {
+            Some(length) => zstd::bulk::decompress(&stored, length.get() as usize).ok()?,
+            None => stored,
+        };
+
+        (hash(&plain) == *blob.id).then_some(plain)
+    }
+
+    /// The entries of the index for the blobs in the header of a pack; `None` if that cannot be read.
+    pub fn blobs_in(&self, content: &[u8]) -> Option<Vec<Value>> {
+        let (rest, header_length) = content.split_last_chunk::<4>()?;
+        let start = rest
+            .len()
+            .checked_sub(u32::from_le_bytes(*header_length) as usize)?;
+        let header = self.open(&rest[start..])?;
+
+        let mut header = &header[..];
+        let mut blobs = Vec::new();
+        let mut offset = 0;
+
+        while let Some([code]) = take(&mut header) {
+            let (kind, is_compressed) = match code {
+                0 => (BlobType::Data, false),
+                1 => (BlobType::Tree, false),
+                2 => (BlobType::Data, true),
+                3 => (BlobType::Tree, true),
+                _ => return None,
+            };
+
+            let length = u32::from_le_bytes(take(&mut header)?);
+            let mut blob = json!({ "type": kind, "offset": offset, "length": length });
+
+            if is_compressed {
+                blob["uncompressed_length"] = u32::from_le_bytes(take(&mut header)?).into();
+            }
+
+            blob["id"] = json!(Id::new(take(&mut header)?));
+            blobs.push(blob);
+            offset += u64::from(length);
+        }
+
+        (offset == start as u64).then_some(blobs)
+    }
+
+    /// Decrypts a file or a blob; `None` if it is damaged, or was written with another key.
+    pub fn open(&self, sealed: &[u8]) -> Option<Vec<u8>> {
+        let mut nonce = Nonce::<Aes256CtrPoly1305Aes>::default();
+        let (head, rest) = sealed.split_at_checked(nonce.len())?;
+        nonce.copy_from_slice(head);
+        self.cipher.decrypt(&nonce, rest).ok()
+    }
+
+    pub fn add_index_file(&self, index: &Value) -> Result<()> {
+        let index = self.seal(index.to_string().as_bytes())?;
 
         self.backend.add(
             RepositoryFileName {
@@ -142,6 +218,13 @@ impl<'a> Packer<'a> {
         ]
         .concat())
     }
+}
+
+/// Removes the first bytes of a slice, and returns them.
+fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
+    let (first, rest) = bytes.split_first_chunk()?;
+    *bytes = rest;
+    Some(*first)
 }
 
 fn number(length: usize) -> Result<[u8; 4]> {

@@ -13,6 +13,7 @@ use rustic_core::repofile::{BlobType, Node, SnapshotFile, SnapshotId};
 use rustic_core::{DataId, Id, IndexedFullStatus, Repository, TreeId};
 
 use super::backend::RusticBackend;
+use super::trees::TreeCheck;
 use super::{TOP, gaps, nodes};
 use crate::failure::{ErrorContext as _, Result, WorkerError, quoted};
 use crate::link::WorkerPipes;
@@ -72,7 +73,7 @@ pub(crate) fn restore(
     let mut restore = SnapshotRestorer {
         link,
         backend: &backend,
-        repository: &backend.indexed(Repository::to_indexed)?,
+        repository: &indexed_for(&backend, snapshot.tree)?,
         writer,
         batch: Vec::new(),
         locations: Vec::new(),
@@ -90,6 +91,26 @@ pub(crate) fn restore(
     }
 
     restore.flush().map(|()| VolumeCommandOutcome::default())
+}
+
+/// If the index lacks a part of the snapshot, the headers of the packs replace its lost files. A restore never writes to the
+/// destination, so this lasts only for one job.
+fn indexed_for(backend: &Arc<RusticBackend>, tree: TreeId) -> Result<Repository<IndexedFullStatus>> {
+    match backend.indexed(Repository::to_indexed) {
+        Ok(repository) => {
+            let has_blob = |id: &DataId| repository.get_index_entry(id).is_ok();
+            let is_whole = TreeCheck::new(backend, &repository, &has_blob).is_whole(tree)?;
+
+            if is_whole {
+                return Ok(repository);
+            }
+        }
+        Err(error) if error.shows_damage() => {}
+        Err(error) => return Err(error),
+    }
+
+    backend.hide_damaged_index();
+    backend.indexed(Repository::to_indexed_checked)
 }
 
 impl SnapshotRestorer<'_> {

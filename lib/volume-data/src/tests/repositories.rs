@@ -63,8 +63,9 @@ fn init_completes_an_interrupted_one_and_replaces_nothing() {
     let init = || {
         maintain(
             &site.repository,
-            RepositoryTask::Init {
+            RepositoryTask::Prepare {
                 password: PASSWORD.to_owned(),
+                suspects: Vec::new(),
             },
         )
     };
@@ -87,8 +88,9 @@ fn init_completes_an_interrupted_one_and_replaces_nothing() {
 
     maintain(
         &other,
-        RepositoryTask::Init {
+        RepositoryTask::Prepare {
             password: PASSWORD.to_owned(),
+            suspects: Vec::new(),
         },
     )
     .unwrap_err();
@@ -105,11 +107,16 @@ fn init_completes_an_interrupted_one_and_replaces_nothing() {
         .unwrap()
         .retain(|path, _| !path.starts_with("keys"));
 
-    assert!(!crate::storage::is_initialized(&*site.repository).unwrap());
     init().unwrap();
-    assert!(crate::storage::is_initialized(&*site.repository).unwrap());
+    assert_eq!(site.repository.count("keys"), 1);
 
+    // A new configuration would hide that the snapshots were written with another password.
     site.repository.remove("config").unwrap();
+
+    for path in before.keys().filter(|path| path.starts_with("snapshots")) {
+        site.repository.put(path, vec![0; 100].into()).unwrap();
+    }
+
     assert!(init().unwrap_err().to_string().contains("config is missing"));
     assert!(maintain(&site.repository, RepositoryTask::Snapshots).is_err());
 }
