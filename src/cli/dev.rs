@@ -18,6 +18,7 @@ use clap::{Args, Subcommand};
 use command::failure::{Failure, FailureCode, FailureContext};
 use command::output::answer;
 use command::process::{run, signals};
+use command::progress::ProgressReporter;
 use kontiki_cluster::config::cluster::RequestedSettings;
 
 use super::access::AccessFlags;
@@ -97,7 +98,7 @@ enum DevVerb {
 }
 
 impl DevArgs {
-    pub(super) fn run(self) -> Result<(), Failure> {
+    pub(super) fn run(self, progress: &ProgressReporter) -> Result<(), Failure> {
         match self.verb {
             Some(DevVerb::Assets { exact }) => return assets::print(exact),
             Some(DevVerb::Run(run)) => return run.run(),
@@ -118,7 +119,7 @@ impl DevArgs {
             .unwrap_or_else(|| folder.0.join("kubeconfig"));
 
         let config = ServerConfig {
-            data_dir: self.from.prepare(self.data_dir, &folder.0)?,
+            data_dir: self.from.prepare(self.data_dir, &folder.0, progress)?,
             audit: self.audit.options(),
             accept_unreadable_secrets: self.accept_unreadable_secrets,
             extras: ServerExtras {

@@ -2,15 +2,19 @@
 
 mod choices;
 
+use std::cell::RefCell;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
 use command::failure::{Failure, FailureContext as _};
+use command::progress::ProgressReporter;
 use jiff::{SignedDuration, Timestamp};
 use kontiki_backup::folder::LoadedState;
 use kontiki_backup::moment::RestoreTarget;
-use kontiki_backup::{history, selection};
+use kontiki_backup::progress::ProgressSink;
+use kontiki_backup::reader::BackupReader;
+use kontiki_backup::selection;
 use kontiki_cluster::rehearsal::{ClusterCopy, CopyVolumeMode, OriginalCluster};
 use kontiki_volumes::backups::RepositoryPassword;
 use kontiki_volumes::inventory::DecryptingView;
@@ -45,6 +49,7 @@ pub(super) struct BackupState {
     /// The objects, with the keys that decrypt them.
     pub(super) state: DecryptingView,
     keyring: Option<access::seal::Keyring>,
+    reader: BackupReader,
     from: PathBuf,
     at: RestoreTarget,
     named: Option<restore_plan::NamedBackup>,
@@ -75,12 +80,13 @@ impl CopyFlags {
     }
 
     /// Reads the state, if the flags name one.
-    pub(super) fn read(&self) -> Result<Option<BackupState>, Failure> {
+    pub(super) fn read(&self, progress: &ProgressReporter) -> Result<Option<BackupState>, Failure> {
         let read = |from| {
-            BackupState::read(
+            BackupState::load(
                 from,
                 self.at.unwrap_or(RestoreTarget::Latest),
                 self.keys.as_deref(),
+                progress,
             )
         };
 
@@ -89,9 +95,15 @@ impl CopyFlags {
 }
 
 impl BackupState {
-    pub(super) fn read(from: &Path, at: RestoreTarget, keys: Option<&Path>) -> Result<Self, Failure> {
+    pub(super) fn load(
+        from: &Path,
+        at: RestoreTarget,
+        keys: Option<&Path>,
+        progress: &ProgressReporter,
+    ) -> Result<Self, Failure> {
         let keys = keys.map(ExportedKeys::read).transpose()?;
-        let (loaded, highest) = history::load(from, None, at)?;
+        let reader = BackupReader::open(from)?;
+        let loaded = with_progress_line(progress, |sink| reader.load(None, at, sink))?;
         keys.iter().try_for_each(|keys| keys.check(loaded.state.view()))?;
         let keyring = || keys.as_ref().map(ExportedKeys::keyring).transpose();
         let state = DecryptingView::new(loaded.state.view().clone(), keyring()?.map(Into::into));
@@ -99,13 +111,14 @@ impl BackupState {
 
         Ok(Self {
             loaded,
-            highest,
+            highest: reader.highest(),
             keys,
             state,
             keyring,
             from: from.to_owned(),
             at,
-            named: history::named(from)?,
+            named: reader.named()?,
+            reader,
         })
     }
 
@@ -118,9 +131,15 @@ impl BackupState {
     }
 
     /// What this state makes valid again or runs again, compared with the latest one.
-    pub(super) fn revived(&self) -> Vec<String> {
-        let revived = |keyring| selection::revived(&self.from, self.at, self.loaded.state.view(), keyring);
-        self.keyring.as_ref().map(revived).unwrap_or_default()
+    pub(super) fn revivals(&self, progress: &ProgressReporter) -> Vec<String> {
+        let Some(keyring) = &self.keyring else {
+            return Vec::new();
+        };
+
+        let then = self.loaded.state.view();
+        with_progress_line(progress, |sink| {
+            selection::revived(&self.reader, self.at, then, keyring, sink)
+        })
     }
 
     /// The request for the data that the volumes had in this state.
@@ -238,4 +257,10 @@ pub(super) fn listed(warnings: &[String]) -> String {
 pub(super) fn destination(from: &Path) -> PathBuf {
     let is_one = from.extension().is_some_and(|end| end == "json") && !from.is_dir();
     from.parent().filter(|_| is_one).unwrap_or(from).to_owned()
+}
+
+/// Shows how far a download is while it runs. A short one prints nothing.
+fn with_progress_line<T>(progress: &ProgressReporter, download: impl FnOnce(ProgressSink<'_>) -> T) -> T {
+    let step = RefCell::new(progress.step("reading the backups"));
+    download(&|download| step.borrow_mut().update(&download.to_string()))
 }

@@ -1,114 +1,77 @@
-//! Finds the state that a running server restores, in the backups and in its history.
+//! Finds the state that a running server restores, in its history or in the backups.
+//!
+//! The history comes first. A moment that it has needs no request to the destination of the backups, which may be slow or away.
 
 use std::cell::OnceCell;
 use std::path::{Path, PathBuf};
 
 use api_objects::images::PushedImageRecord;
 use command::failure::{Failure, FailureCode, FailureContext as _};
-use raft_store::{Revision, Store, View};
+use raft_store::{Store, View};
 use restore_plan::{
-    ObjectSource, ObjectsAtRevision, RestoreCommand, RestoreInventory, RestoreRequest, RestoreScope,
+    NamedBackup, ObjectSource, ObjectsAtRevision, RestoreCommand, RestoreInventory, RestorePoint,
+    RestoreRequest, RestoreScope,
 };
 
+use crate::folder::{ArchivePosition, BackupLineage};
 use crate::history::{self, RunningServer};
 use crate::images::{ImageBackups, ImageKey, StoredBlobs};
 use crate::moment::RestoreTarget;
-use crate::server_history;
+use crate::progress::ProgressSink;
+use crate::reader::BackupReader;
+use crate::selection::RestoreSelection;
+use crate::server_history::{self, RecentState};
+
+/// What a restore looks for, and where.
+pub(crate) struct EarlierSearch<'a> {
+    /// The backups that the user has named. With these, and with `latest`, the history does not count.
+    pub(crate) from: Option<&'a Path>,
+    /// The directory of the schedule or of the last backup.
+    pub(crate) default: Option<&'a Path>,
+    pub(crate) at: RestoreTarget,
+    pub(crate) selection: &'a RestoreSelection,
+    /// The cluster whose backups count in place of those of this one.
+    pub(crate) other_cluster: Option<&'a str>,
+    /// The history to which the schedule of this server writes.
+    pub(crate) lineage: Option<BackupLineage>,
+    pub(crate) progress: ProgressSink<'a>,
+}
 
 /// The state that is restored.
 pub(crate) struct EarlierState {
     pub(crate) view: View,
     pub(crate) state: ObjectsAtRevision,
-    pub(crate) moment: restore_plan::RestorePoint,
+    pub(crate) moment: RestorePoint,
     /// The destinations that may have the images, each with its blobs once they are listed.
     destinations: Vec<(PathBuf, OnceCell<StoredBlobs>)>,
 }
 
 impl EarlierState {
-    /// `default` is the directory of the schedule or of the last backup. With `from` or `latest`, the user asks for a backup.
-    /// Otherwise the history counts too: it makes an undo possible without a schedule, and is later than a manual backup.
-    pub(crate) fn find(
-        store: &Store,
-        (from, default): (Option<&Path>, Option<&Path>),
-        at: RestoreTarget,
-        namespace: &str,
-    ) -> Result<Self, Failure> {
-        let place = from.or(default).ok_or_else(|| {
-            Failure::new(FailureCode::NotFound, "this server has made no backup")
-                .fix("name a directory with --from, or a time that the history has with --at")
-        });
+    /// Takes the moment from the history if that has all of it, and otherwise downloads a backup. It blocks.
+    pub(crate) fn search(store: &Store, search: &EarlierSearch<'_>) -> Result<Self, Failure> {
+        let recent = if search.from.is_some() || search.other_cluster.is_some() {
+            Ok(None)
+        } else {
+            server_history::state_at(store, &search.selection.namespace, search.at)
+        };
 
-        let saved = place.and_then(|place| history::locate(place, Some(&RunningServer::of(store)), at));
+        let recent = match recent {
+            Ok(Some(recent)) if search.is_answered_by(&recent) => return Ok(search.in_history(recent)),
+            recent => recent.step("cannot read the history"),
+        };
 
-        // An archive that goes on after the moment has it exactly, by the clocks of most servers.
-        let revision = match (at, &saved) {
-            _ if from.is_some() => None,
-            (_, Err(failure)) if failure.code() != FailureCode::NotFound as u8 => None,
-            (RestoreTarget::Revision(revision), Err(_)) => Some(Revision(revision)),
-            (RestoreTarget::Time(time), saved)
-                if !saved.as_ref().is_ok_and(|(_, reach, _)| reach.next.is_some()) =>
-            {
-                server_history::revision_at(store, time).step("cannot read the history")?
+        let running = RunningServer::of(store);
+        let member = search.other_cluster.is_none().then_some(&running);
+
+        // A history that cannot be read matters only if the backups lack the moment.
+        let readable = recent.as_ref().ok().and_then(Option::as_ref);
+
+        match search.in_backups(member, readable) {
+            Err(failure) if failure.code() == FailureCode::NotFound as u8 => {
+                recent?.map(|recent| search.in_history(recent)).ok_or(failure)
             }
-            _ => None,
-        };
-
-        let recent = revision
-            .map(|revision| server_history::state_at(store, namespace, revision))
-            .transpose();
-
-        let recent = recent.step("cannot read the history")?.flatten();
-
-        let described = |source, revision, time| ObjectsAtRevision {
-            source,
-            revision,
-            time,
-        };
-
-        let of_history = recent
-            .iter()
-            .map(|(view, time)| described(ObjectSource::History, view.revision().0, *time));
-
-        let of_backup = saved
-            .iter()
-            .map(|(_, reach, _)| described(ObjectSource::Backup, reach.revision, reach.time));
-
-        let inventory = RestoreInventory {
-            objects: of_history.chain(of_backup).collect(),
-            ..RestoreInventory::default()
-        };
-
-        let request = RestoreRequest {
-            command: RestoreCommand::RestoreObjects,
-            scope: RestoreScope::Whole,
-            moment: Default::default(),
-        };
-
-        let chosen = restore_plan::plan(&request, &inventory)
-            .objects
-            .map(|state| state.source);
-
-        let (source, view, time) = match recent.filter(|_| chosen == Some(ObjectSource::History)) {
-            Some((view, time)) => (ObjectSource::History, view, time),
-            None => {
-                let loaded = saved?.0.load(at)?;
-                (ObjectSource::Backup, loaded.state.view().clone(), loaded.time)
-            }
-        };
-
-        let moment = at.for_plan(time, from.map(history::named).transpose()?.flatten());
-        let destinations = from.map(history::directory_of).into_iter().chain(default);
-
-        let destinations = destinations
-            .map(|dir| (dir.to_owned(), OnceCell::new()))
-            .collect();
-
-        Ok(Self {
-            state: described(source, view.revision().0, time),
-            view,
-            moment,
-            destinations,
-        })
+            found => found,
+        }
     }
 
     /// The first destination that has all blobs of an image. One that cannot be listed has none.
@@ -142,5 +105,103 @@ impl EarlierState {
                 .filter(is_other)
                 .filter(|dir| list(dir).is_some_and(|all| all.has_image(record)))
         })
+    }
+}
+
+impl EarlierSearch<'_> {
+    /// Whether the backups cannot have more of the moment than the history. They have Leases and Events, and the writes that a
+    /// server has forgotten in a recovery or by starting from an earlier copy of its data.
+    fn is_answered_by(&self, recent: &RecentState) -> bool {
+        let is_rewound = self.lineage.as_ref().is_some_and(|lineage| lineage.rewinds > 0);
+        let may_be_forgotten = is_rewound && matches!(self.at, RestoreTarget::Time(_));
+
+        !recent.precedes_recovery && !may_be_forgotten && !self.selection.names_fleeting_object()
+    }
+
+    /// The state in the backups, unless that of the history is later.
+    fn in_backups(
+        &self,
+        member: Option<&RunningServer>,
+        recent: Option<&RecentState>,
+    ) -> Result<EarlierState, Failure> {
+        let Some(place) = self.from.or(self.default) else {
+            return Err(
+                Failure::new(FailureCode::NotFound, "this server has made no backup")
+                    .fix("name a directory with --from, or a time that the history has with --at"),
+            );
+        };
+
+        let mut reader = BackupReader::open(place)?;
+
+        if let Some(cluster) = self.other_cluster {
+            reader.retain_cluster(cluster);
+        }
+
+        if let Some(recent) = recent
+            && is_later(recent, &reader.locate(member, self.at)?.position)
+        {
+            return Ok(self.in_history(recent.clone()));
+        }
+
+        let loaded = reader.load(member, self.at, self.progress)?;
+        let view = loaded.state.view().clone();
+
+        let state = ObjectsAtRevision {
+            source: ObjectSource::Backup,
+            revision: view.revision().0,
+            time: loaded.time,
+        };
+
+        Ok(self.found(view, state, reader.named()?))
+    }
+
+    fn in_history(&self, recent: RecentState) -> EarlierState {
+        let state = described(&recent);
+        self.found(recent.view, state, None)
+    }
+
+    fn found(&self, view: View, state: ObjectsAtRevision, named: Option<NamedBackup>) -> EarlierState {
+        let directories = self
+            .from
+            .map(history::directory_of)
+            .into_iter()
+            .chain(self.default);
+
+        EarlierState {
+            view,
+            state,
+            moment: self.at.for_plan(state.time, named),
+            destinations: directories.map(|dir| (dir.to_owned(), OnceCell::new())).collect(),
+        }
+    }
+}
+
+/// An archive that goes on after the moment has it exactly. One that ends before may be older than the history.
+fn is_later(recent: &RecentState, saved: &ArchivePosition) -> bool {
+    let of_backup = ObjectsAtRevision {
+        source: ObjectSource::Backup,
+        revision: saved.revision,
+        time: saved.time,
+    };
+
+    let inventory = RestoreInventory {
+        objects: vec![described(recent), of_backup],
+        ..RestoreInventory::default()
+    };
+
+    let request = RestoreRequest {
+        command: RestoreCommand::RestoreObjects,
+        scope: RestoreScope::Whole,
+        moment: RestorePoint::default(),
+    };
+
+    saved.next.is_none() && restore_plan::plan(&request, &inventory).objects != Some(of_backup)
+}
+
+fn described(recent: &RecentState) -> ObjectsAtRevision {
+    ObjectsAtRevision {
+        source: ObjectSource::History,
+        revision: recent.view.revision().0,
+        time: recent.time,
     }
 }

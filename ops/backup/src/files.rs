@@ -48,18 +48,6 @@ pub fn open(path: &Path) -> io::Result<Box<dyn Read>> {
     }
 }
 
-/// Opens an archive at a frame, and returns its offset. That is the first one, unless only the end is needed and the store can
-/// find it.
-pub fn open_archive(path: &Path, is_end_only: bool) -> io::Result<(u64, Box<dyn Read>)> {
-    match Bucket::of(path)? {
-        Some((bucket, prefix)) => bucket.open_parts(&prefix, is_end_only),
-        None if machine::path(path)?.is_dir() => {
-            crate::parts::open_folder(&machine::path(path)?, is_end_only)
-        }
-        None => Ok((0, open(path)?)),
-    }
-}
-
 /// As [`write`], for bytes that are in memory.
 pub(crate) fn put(path: &Path, bytes: &[u8]) -> io::Result<()> {
     match Bucket::of(path)? {

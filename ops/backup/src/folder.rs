@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind, Read};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
@@ -15,9 +16,11 @@ use raft_store::backup::{ArchiveFrame, FrozenState};
 use raft_store::{Revision, View};
 use serde::{Deserialize, Serialize};
 
+use crate::archive::{self, StoredArchive};
 use crate::files;
 use crate::free_space::{BackupContent, check_room};
 use crate::moment::RestoreTarget;
+use crate::progress::DownloadMeter;
 use crate::tree::file_system;
 
 /// The description of a backup.
@@ -58,6 +61,9 @@ pub struct Backup {
     /// The same for the digests of pushed images.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub images: BTreeSet<String>,
+    /// The volumes that `kontiki backup create` has begun to save.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub requested_volumes: BTreeSet<VolumeName>,
 }
 
 /// The history that a backup belongs to. Within one history, a revision always means the same state.
@@ -100,6 +106,30 @@ pub struct LoadedState {
     pub state: FrozenState,
     /// The time of the backup, or of the last change from its archive.
     pub time: Timestamp,
+}
+
+/// The state after a frame of an archive, from which later frames can be applied.
+pub(crate) struct ReplayedState {
+    state: FrozenState,
+    pub(crate) position: ArchivePosition,
+}
+
+impl ReplayedState {
+    /// The state of the moment up to which it was replayed. A revision can be inside the last frame.
+    pub(crate) fn at(&self, at: RestoreTarget) -> LoadedState {
+        let state = match at {
+            RestoreTarget::Revision(revision) => self
+                .state
+                .rewound(Revision(revision))
+                .expect("the last frame contains the revision"),
+            RestoreTarget::Latest | RestoreTarget::Time(_) => self.state.clone(),
+        };
+
+        LoadedState {
+            state,
+            time: self.position.time,
+        }
+    }
 }
 
 type FrameVisitor<'a> = &'a mut dyn FnMut(&ArchiveFrame) -> io::Result<()>;
@@ -254,6 +284,7 @@ impl Backup {
             history: Some(history),
             volumes: BTreeMap::new(),
             images: BTreeSet::new(),
+            requested_volumes: BTreeSet::new(),
         })
     }
 
@@ -277,6 +308,11 @@ impl Backup {
         self.path.with_extension("archive")
     }
 
+    /// The bytes of all frames of the archive.
+    pub fn open_archive(&self) -> io::Result<Box<dyn Read>> {
+        StoredArchive::new(self.archive()).open(archive::WHOLE)
+    }
+
     pub(crate) fn precedes(&self, at: RestoreTarget) -> bool {
         match at {
             RestoreTarget::Latest => true,
@@ -285,83 +321,54 @@ impl Backup {
         }
     }
 
-    /// Visits the frames of the archive that lead to a moment. Without a visitor, it may skip frames.
-    fn frames(
-        &self,
-        at: RestoreTarget,
-        mut visit: Option<FrameVisitor<'_>>,
-    ) -> Result<ArchivePosition, Failure> {
-        let mut reach = ArchivePosition {
-            time: self.time,
-            revision: self.revision,
-            hash: self.hash.clone(),
-            ..ArchivePosition::default()
-        };
-
-        if !self.scheduled {
-            return Ok(reach);
-        }
-
-        let mut read = || {
-            let (offset, mut file) =
-                files::open_archive(&self.archive(), visit.is_none() && at == RestoreTarget::Latest)?;
-
-            reach.bytes = offset;
-
-            while !matches!(at, RestoreTarget::Revision(wanted) if reach.revision >= wanted) {
-                let Some(frame) = ArchiveFrame::read(&mut file)? else {
-                    break;
-                };
-
-                let time = Timestamp::from_millisecond(frame.time_ms).map_err(io::Error::other)?;
-
-                if matches!(at, RestoreTarget::Time(wanted) if time > wanted) {
-                    reach.next = Some(frame.revision.0);
-                    break;
-                }
-
-                visit.as_mut().map(|visit| visit(&frame)).transpose()?;
-                reach.time = time;
-                reach.revision = frame.revision.0;
-                reach.hash = frame.hash.to_string();
-                reach.bytes += frame.bytes();
-            }
-
-            io::Result::Ok(())
-        };
-
-        let Err(error) = read() else { return Ok(reach) };
-        let failure = failed(&self.archive(), &error);
-
-        if !matches!(
-            error.kind(),
-            ErrorKind::InvalidData | ErrorKind::UnexpectedEof | ErrorKind::NotFound
-        ) {
-            return Err(failure);
-        }
-
-        let fix = format!(
-            "use another copy, name the backup of another server with --from DIR/NAME.json, or restore what precedes the error with --at rev:{}",
-            reach.revision
-        );
-
-        Ok(ArchivePosition {
-            damage: Some(failure.fix(fix)),
-            ..reach
-        })
-    }
-
     /// Where this backup leads on the way to a moment. The states on the way are not checked.
     pub fn reach(&self, at: RestoreTarget) -> Result<ArchivePosition, Failure> {
-        self.frames(at, None)
+        self.search(&StoredArchive::new(self.archive()), at)
     }
 
     /// Reads and verifies the snapshot, and the archive up to a moment.
     pub fn load(&self, at: RestoreTarget) -> Result<LoadedState, Failure> {
+        let meter = DownloadMeter::silent();
+        let archive = StoredArchive::new(self.archive());
+
+        let snapshot = self.read_snapshot(&meter)?;
+        let replayed = self.replay(&archive, snapshot, at, archive::WHOLE.end, &meter)?;
+
+        Ok(replayed.at(at))
+    }
+
+    /// As [`Self::reach`]. It reads only a few frames of an archive that has parts.
+    pub(crate) fn search(
+        &self,
+        archive: &StoredArchive,
+        at: RestoreTarget,
+    ) -> Result<ArchivePosition, Failure> {
+        let start = self.start();
+
+        if self.ends_at(&start, at) {
+            return Ok(start);
+        }
+
+        match archive.range_around(at) {
+            Ok(range) => self.frames(archive, range, start, at, &mut |_| Ok(())),
+            Err(error) => self.interrupted(start, &error),
+        }
+    }
+
+    /// As [`Self::reach`]. It reads all frames on the way, and so finds their damage.
+    pub(crate) fn scan(
+        &self,
+        archive: &StoredArchive,
+        at: RestoreTarget,
+    ) -> Result<ArchivePosition, Failure> {
+        self.frames(archive, archive::WHOLE, self.start(), at, &mut |_| Ok(()))
+    }
+
+    pub(crate) fn read_snapshot(&self, meter: &DownloadMeter<'_>) -> Result<ReplayedState, Failure> {
         let path = self.path.with_extension("snapshot");
 
-        let mut state = files::open(&path)
-            .and_then(|mut file| FrozenState::read(&mut file))
+        let state = files::open(&path)
+            .and_then(|file| FrozenState::read(&mut meter.reader(file)))
             .map_err(|error| failed(&path, &error))?;
 
         if state.view().hash().to_string() != self.hash {
@@ -374,22 +381,115 @@ impl Backup {
             ));
         }
 
-        let reach = self
-            .frames(
-                at,
-                Some(&mut |frame: &ArchiveFrame| state.after(frame).map(|next| state = next)),
-            )?
-            .whole()?;
+        Ok(ReplayedState {
+            state,
+            position: self.start(),
+        })
+    }
 
-        if let RestoreTarget::Revision(revision) = at {
-            state = state
-                .rewound(Revision(revision))
-                .expect("the last frame contains the revision");
+    /// Applies and verifies the frames up to a moment. It requests no part that begins at or after the offset `end`.
+    pub(crate) fn replay(
+        &self,
+        archive: &StoredArchive,
+        start: ReplayedState,
+        at: RestoreTarget,
+        end: u64,
+        meter: &DownloadMeter<'_>,
+    ) -> Result<ReplayedState, Failure> {
+        let ReplayedState { mut state, position } = start;
+
+        let mut apply = |frame: &ArchiveFrame| {
+            state = state.after(frame)?;
+            meter.add(frame.bytes());
+            Ok(())
+        };
+
+        let position = self.frames(archive, position.bytes..end, position, at, &mut apply)?;
+
+        Ok(ReplayedState {
+            state,
+            position: position.whole()?,
+        })
+    }
+
+    /// The position of the snapshot.
+    fn start(&self) -> ArchivePosition {
+        ArchivePosition {
+            time: self.time,
+            revision: self.revision,
+            hash: self.hash.clone(),
+            ..ArchivePosition::default()
+        }
+    }
+
+    /// Whether no later frame is needed for a moment. A manual backup has no archive.
+    fn ends_at(&self, position: &ArchivePosition, at: RestoreTarget) -> bool {
+        !self.scheduled || matches!(at, RestoreTarget::Revision(wanted) if position.revision >= wanted)
+    }
+
+    /// Visits the frames in a range of the archive that lead to a moment. `reach` counts if there are none.
+    fn frames(
+        &self,
+        archive: &StoredArchive,
+        range: Range<u64>,
+        mut reach: ArchivePosition,
+        at: RestoreTarget,
+        visit: FrameVisitor<'_>,
+    ) -> Result<ArchivePosition, Failure> {
+        if self.ends_at(&reach, at) {
+            return Ok(reach);
         }
 
-        Ok(LoadedState {
-            state,
-            time: reach.time,
+        reach.bytes = range.start;
+        reach.next = None;
+
+        let read = || {
+            let mut file = archive.open(range)?;
+
+            while !self.ends_at(&reach, at) {
+                let Some(frame) = ArchiveFrame::read(&mut file)? else {
+                    break;
+                };
+
+                let time = Timestamp::from_millisecond(frame.time_ms).map_err(io::Error::other)?;
+
+                if matches!(at, RestoreTarget::Time(wanted) if time > wanted) {
+                    reach.next = Some(frame.revision.0);
+                    break;
+                }
+
+                visit(&frame)?;
+                reach.time = time;
+                reach.revision = frame.revision.0;
+                reach.hash = frame.hash.to_string();
+                reach.bytes += frame.bytes();
+            }
+
+            io::Result::Ok(())
+        };
+
+        match read() {
+            Ok(()) => Ok(reach),
+            Err(error) => self.interrupted(reach, &error),
+        }
+    }
+
+    /// Damage ends an archive at a position. Any other error says nothing about the archive.
+    fn interrupted(&self, reach: ArchivePosition, error: &io::Error) -> Result<ArchivePosition, Failure> {
+        let failure = failed(&self.archive(), error);
+
+        if !archive::is_damage(error) {
+            return Err(failure);
+        }
+
+        let fix = format!(
+            "use another copy, name the backup of another server with --from DIR/NAME.json, or restore what precedes the error with --at rev:{}",
+            reach.revision
+        );
+
+        Ok(ArchivePosition {
+            damage: Some(failure.fix(fix)),
+            ..reach
         })
     }
 }

@@ -13,17 +13,15 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use command::failure::{Failure, FailureCode};
-use jiff::Timestamp;
-use raft_store::{Revision, Store};
-use restore_plan::NamedBackup;
+use raft_store::Store;
 
-use crate::folder::{self, ArchivePosition, Backup, BackupLineage, LoadedState};
+use crate::folder::{self, ArchivePosition, Backup, BackupLineage};
 use crate::moment::RestoreTarget;
 
 /// `recover` and `restore --cluster` advance the revision by this much.
 const GAP: u64 = 1_000_000_000;
 /// Backups that name no history are taken to be of the same one if their revisions are closer than this.
-const NEAR: u64 = GAP / 2;
+pub(crate) const NEAR: u64 = GAP / 2;
 
 /// Reads the last state that a backup contains at or before a moment.
 pub(crate) type ReadPosition<'a> = &'a dyn Fn(&Backup, RestoreTarget) -> Result<ArchivePosition, Failure>;
@@ -60,80 +58,6 @@ impl RunningServer {
             revision: view.revision().0,
         }
     }
-}
-
-/// Loads a state for a running server, or for a new cluster. `from` is a directory, or the description of one backup. Also
-/// returns the highest revision at which a backup in the directory begins.
-pub fn load(
-    from: &Path,
-    member: Option<&RunningServer>,
-    at: RestoreTarget,
-) -> Result<(LoadedState, Revision), Failure> {
-    let (backup, _, highest) = locate(from, member, at)?;
-    Ok((backup.load(at)?, highest))
-}
-
-/// The backup that [`load`] reads, and how far it leads.
-pub(crate) fn locate(
-    from: &Path,
-    member: Option<&RunningServer>,
-    at: RestoreTarget,
-) -> Result<(Backup, ArchivePosition, Revision), Failure> {
-    let dir = directory_of(from);
-    let is_one = dir != from;
-    let mut backups = folder::list(dir)?;
-    let shown = dir.display();
-    let highest = Revision(backups.last().map_or(0, |last| last.revision));
-    backups.retain(|backup| !is_one || backup.path == from);
-    backups.retain(|backup| member.is_none_or(|member| backup.cluster == member.cluster));
-
-    if backups.iter().any(|backup| backup.cluster != backups[0].cluster) {
-        return Err(Failure::new(
-            FailureCode::Conflict,
-            format!("{shown} has backups of several clusters"),
-        )
-        .fix("copy those of one to another directory, or name one backup with --from DIR/NAME.json"));
-    }
-
-    let (backup, reach) = find(&backups, member, at, &Backup::reach)?.ok_or_else(|| {
-        Failure::new(
-            FailureCode::NotFound,
-            format!("no backup of this cluster in {} has that state", from.display()),
-        )
-        .fix(format!("see what they cover: kontiki backup list {shown}"))
-    })?;
-
-    Ok((backup.clone(), reach, highest))
-}
-
-/// The backup that `from` names; `None` if that is a directory.
-pub fn named(from: &Path) -> Result<Option<NamedBackup>, Failure> {
-    let dir = directory_of(from);
-
-    if dir == from {
-        return Ok(None);
-    }
-
-    let backups = folder::list(dir)?;
-    let gone = || folder::failed(from, &std::io::ErrorKind::NotFound.into());
-
-    let own = backups
-        .iter()
-        .find(|backup| backup.path == from)
-        .ok_or_else(gone)?;
-
-    let end = own.reach(RestoreTarget::Latest)?.time;
-
-    let later = backups
-        .iter()
-        .filter(|other| !other.scheduled && other.cluster == own.cluster && other.time > end);
-
-    let next = later.map(|other| other.time).min().unwrap_or(Timestamp::MAX);
-
-    Ok(Some(NamedBackup {
-        end,
-        manual_until: if own.scheduled { end } else { next },
-    }))
 }
 
 /// The directory of the backups, also if `from` names one of them.
@@ -208,7 +132,8 @@ pub(crate) fn lineage(
     })
 }
 
-fn find<'a>(
+/// The backup that has the state of a moment.
+pub(crate) fn find<'a>(
     backups: &'a [Backup],
     member: Option<&RunningServer>,
     at: RestoreTarget,

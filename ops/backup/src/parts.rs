@@ -25,8 +25,8 @@ pub(crate) fn part_name(offset: u64) -> String {
     format!("{offset:016}")
 }
 
-/// Opens the parts in a directory, or only the last one. Also returns the offset at which the reader begins.
-pub(crate) fn open_folder(folder: &Path, is_last_only: bool) -> io::Result<(u64, Box<dyn Read>)> {
+/// The sizes of the files in a directory, by their names.
+pub(crate) fn sizes_in(folder: &Path) -> io::Result<BTreeMap<String, u64>> {
     let mut sizes = BTreeMap::new();
 
     for entry in fs::read_dir(folder)? {
@@ -38,22 +38,24 @@ pub(crate) fn open_folder(folder: &Path, is_last_only: bool) -> io::Result<(u64,
         );
     }
 
-    let ArchiveParts { offsets, gap } = ArchiveParts::of(sizes, is_last_only);
-    let first = offsets.first().copied().unwrap_or(0);
+    Ok(sizes)
+}
 
+/// Reads these parts in a directory as one file.
+pub(crate) fn read_folder(folder: &Path, parts: ArchiveParts) -> Box<dyn Read> {
     let reader = FolderReader {
         folder: folder.to_owned(),
-        offsets: offsets.into_iter(),
-        gap,
+        offsets: parts.offsets.into_iter(),
+        gap: parts.gap,
         part: Box::new(io::empty()),
     };
 
-    Ok((first, Box::new(BufReader::new(reader))))
+    Box::new(BufReader::new(reader))
 }
 
 impl ArchiveParts {
     /// Hidden files such as .DS_Store are no parts.
-    pub(crate) fn of(sizes: BTreeMap<String, u64>, is_last_only: bool) -> Self {
+    pub(crate) fn listed(sizes: &BTreeMap<String, u64>) -> Self {
         let mut parts = Self {
             offsets: Vec::new(),
             gap: None,
@@ -61,8 +63,8 @@ impl ArchiveParts {
 
         let mut end = 0;
 
-        for (name, size) in sizes.into_iter().filter(|(name, _)| !name.starts_with('.')) {
-            if name != part_name(end) {
+        for (name, size) in sizes.iter().filter(|(name, _)| !name.starts_with('.')) {
+            if *name != part_name(end) {
                 let missing = format!("its part {} is missing", part_name(end));
                 parts.gap = Some(io::Error::new(io::ErrorKind::InvalidData, missing));
                 break;
@@ -70,10 +72,6 @@ impl ArchiveParts {
 
             parts.offsets.push(end);
             end += size;
-        }
-
-        if is_last_only {
-            parts.offsets.drain(..parts.offsets.len().saturating_sub(1));
         }
 
         parts
@@ -95,44 +93,5 @@ impl Read for FolderReader {
 
             self.part = Box::new(File::open(self.folder.join(part_name(offset)))?);
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::files::{self, ArchiveSink};
-
-    #[test]
-    fn an_archive_from_a_bucket_is_read_and_removed_in_a_directory() {
-        let folder = std::env::temp_dir().join(format!("kontiki-parts-{}.archive", uuid::Uuid::new_v4()));
-        fs::create_dir(&folder).unwrap();
-
-        for (name, text) in [
-            (part_name(0), "one"),
-            (part_name(3), "two"),
-            (part_name(6), "three"),
-            (".DS_Store".into(), "x"),
-        ] {
-            fs::write(folder.join(name), text).unwrap();
-        }
-
-        let read = |is_last_only| {
-            files::open_archive(&folder, is_last_only)
-                .and_then(|(at, file)| Ok((at, io::read_to_string(file)?)))
-        };
-
-        assert_eq!(read(false).unwrap(), (0, "onetwothree".to_owned()));
-        assert_eq!(read(true).unwrap(), (6, "three".to_owned()));
-
-        assert!(
-            ArchiveSink::resume(&folder, 11).is_err(),
-            "a server begins a new backup instead"
-        );
-
-        fs::remove_file(folder.join(part_name(3))).unwrap();
-        assert_eq!(read(false).unwrap_err().kind(), io::ErrorKind::InvalidData);
-        files::remove(&folder).unwrap();
-        assert!(!folder.exists());
     }
 }

@@ -6,10 +6,10 @@
 mod addresses;
 mod images;
 mod sources;
+mod undo;
 mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
 use std::sync::Arc;
 
 use access::seal::{AssociatedData, Keyring};
@@ -20,6 +20,7 @@ use apiserver::transfer::StorageConverter;
 use command::failure::{Failure, FailureCode};
 use jiff::Timestamp;
 use json_tree::Value;
+use raft_store::history::FLEETING;
 use raft_store::{Entry, Key, Precondition, StoredObject, Transaction, View, WriteOperation, WriteOrigin};
 use restoration::{ObjectDecision, RestorationRefusal, RestoreMode, StateAtRevision, shown};
 use restore_plan::{DataChoice, RestoreReportRow};
@@ -27,8 +28,9 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use self::sources::RestoreSources;
 use crate::folder::cluster_of;
-use crate::history;
 use crate::moment::RestoreTarget;
+use crate::progress::ProgressSink;
+use crate::reader::BackupReader;
 
 const DEFINITIONS: &str = "customresourcedefinitions.apiextensions.k8s.io";
 const NAMESPACES: &str = "namespaces";
@@ -141,17 +143,20 @@ pub fn open(object: &StoredObject, keyring: Option<&Keyring>) -> Option<Value> {
     serde_json::from_slice(&plain).ok()
 }
 
-/// What a restore of the whole cluster to the state `then` makes valid again or runs again. `from` and `at` have selected that state.
-pub fn revived(from: &Path, at: RestoreTarget, then: &View, keyring: &Keyring) -> Vec<String> {
-    let directory = history::directory_of(from);
+/// What a restore of the whole cluster makes valid again or runs again. `reader` has loaded the state `then` for the moment `at`.
+pub fn revived(
+    reader: &BackupReader,
+    at: RestoreTarget,
+    then: &View,
+    keyring: &Keyring,
+    progress: ProgressSink<'_>,
+) -> Vec<String> {
     let open = |object: &StoredObject| open(object, Some(keyring));
     let mut warnings = Vec::new();
     let mut since = "the last backup";
 
-    if at != RestoreTarget::Latest || directory != from {
-        let loaded = history::load(directory, None, RestoreTarget::Latest);
-
-        if let Ok((latest, _)) = loaded
+    if at != RestoreTarget::Latest || reader.names_one() {
+        if let Ok(latest) = reader.load_latest(progress)
             && cluster_of(latest.state.view()) == cluster_of(then)
         {
             let then = StateAtRevision {
@@ -195,6 +200,12 @@ fn refused(what: String, fix: &str) -> Failure {
 }
 
 impl RestoreSelection {
+    /// Whether it is a Lease or an Event, which the history does not keep.
+    pub(crate) fn names_fleeting_object(&self) -> bool {
+        let is_fleeting = |typed: &str| FLEETING.iter().any(|resource| is_name_of(resource, typed));
+        self.object.as_ref().is_some_and(|(typed, _)| is_fleeting(typed))
+    }
+
     fn keys(&self, states: RestoreStates<'_>) -> Result<BTreeSet<Key>, Failure> {
         match &self.object {
             None => self.namespace_keys(states),
@@ -295,6 +306,7 @@ impl RestoreSelection {
         keys.retain(|key| rules.decisions.contains_key(key) || now.entry(key).is_some());
         plan.add_volumes(&keys, self.with_data, states, sources.server_history)?;
         plan.fit_claims(&mut rules.decisions, states);
+        plan.prepare_undo(self, sources, states)?;
         let images = plan.choose_sources(self, named.as_ref(), sources, states);
 
         let scope = named.unwrap_or_else(|| Key::new(NAMESPACES, CLUSTER_SCOPE, &*self.namespace));

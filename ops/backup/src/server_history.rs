@@ -1,5 +1,5 @@
-//! What a restore reads from the history of the running server. It is often newer than the backups, but it is no backup: a
-//! restore must work without it.
+//! What a restore reads from the history of the running server. It needs no download, but it is no backup: a restore must
+//! work without it.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -9,6 +9,20 @@ use api_objects::images::PUSHED;
 use jiff::Timestamp;
 use raft_store::history::{FLEETING, HistoryReader, HistoryScope};
 use raft_store::{Entry, Key, Revision, Store, View};
+
+use crate::history::NEAR;
+use crate::moment::RestoreTarget;
+
+/// A state that the history has.
+#[derive(Clone)]
+pub(crate) struct RecentState {
+    /// Exact for the objects of one namespace, those outside namespaces and the records of images, except Leases and Events.
+    pub(crate) view: View,
+    /// When its last change was made.
+    pub(crate) time: Timestamp,
+    /// Whether `kontiki recover` has followed. The lost servers may have confirmed and archived further writes.
+    pub(crate) precedes_recovery: bool,
+}
 
 /// What has happened between the restored state and the present.
 pub(crate) trait ServerHistory {
@@ -50,22 +64,20 @@ fn read<T>(store: &Store, work: impl FnOnce(&mut HistoryReader) -> io::Result<T>
         .ok()
 }
 
-/// The last revision up to a time. `None` if the history begins later.
-pub(crate) fn revision_at(store: &Store, time: Timestamp) -> io::Result<Option<Revision>> {
-    store
-        .history()
-        .reader()
-        .revision_at("namespaces", time.as_microsecond())
-}
-
-/// The objects of a namespace, those outside namespaces and the records of images at a revision, and its time. `None` if the
-/// history lacks it.
-pub(crate) fn state_at(
-    store: &Store,
-    namespace: &str,
-    revision: Revision,
-) -> io::Result<Option<(View, Timestamp)>> {
+/// The state of a namespace at a time or a revision. `None` if the history lacks it, and for `latest`, which names a backup.
+pub(crate) fn state_at(store: &Store, namespace: &str, at: RestoreTarget) -> io::Result<Option<RecentState>> {
     let mut reader = store.history().reader();
+
+    let revision = match at {
+        RestoreTarget::Latest => None,
+        RestoreTarget::Time(time) => reader.revision_at("namespaces", time.as_microsecond())?,
+        RestoreTarget::Revision(revision) => Some(Revision(revision)),
+    };
+
+    let Some(revision) = revision else {
+        return Ok(None);
+    };
+
     let oldest = reader.oldest();
     let newest = reader.now().revision();
 
@@ -75,19 +87,25 @@ pub(crate) fn state_at(
 
     let mut changed = BTreeSet::new();
     let mut time_us = oldest.time_us;
+    let mut next = newest;
 
     reader.changes(newest, &mut |record| {
         let key = &record.key;
 
         if record.revision <= revision {
             time_us = record.time_us;
-        } else if (["", namespace].contains(&&*key.namespace) || key.name.starts_with(PUSHED))
+            return Ok(false);
+        }
+
+        next = record.revision;
+
+        if (["", namespace].contains(&&*key.namespace) || key.name.starts_with(PUSHED))
             && !FLEETING.contains(&&*key.resource)
         {
             changed.insert((key.resource.clone(), key.namespace.clone()));
         }
 
-        Ok(record.revision > revision)
+        Ok(true)
     })?;
 
     let scopes = changed.iter().map(|(resource, namespace)| HistoryScope {
@@ -98,7 +116,11 @@ pub(crate) fn state_at(
 
     let time = Timestamp::from_microsecond(time_us).map_err(io::Error::other)?;
 
-    Ok(reader
-        .view_at(&scopes.into_iter().collect::<Vec<_>>(), revision)?
-        .map(|view| (view, time)))
+    let view = reader.view_at(&scopes.collect::<Vec<_>>(), revision)?;
+
+    Ok(view.map(|view| RecentState {
+        view,
+        time,
+        precedes_recovery: next.0 - revision.0 >= NEAR,
+    }))
 }

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use command::failure::{Failure, FailureCode};
+use command::progress::ProgressReporter;
 
 use crate::cli::rehearsal::{CopyFlags, CopyVolumesFlag};
 use crate::cli::server_dir::create_server_dir;
@@ -20,6 +21,7 @@ impl FromBackupFlags {
         &self,
         data_dir: Option<PathBuf>,
         temporary: &Path,
+        progress: &ProgressReporter,
     ) -> Result<Option<PathBuf>, Failure> {
         let is_used = |dir: &&PathBuf| std::fs::read_dir(dir).is_ok_and(|mut files| files.next().is_some());
 
@@ -35,7 +37,7 @@ impl FromBackupFlags {
             );
         }
 
-        let Some(source) = self.flags.read()? else {
+        let Some(source) = self.flags.read(progress)? else {
             return Ok(data_dir);
         };
 

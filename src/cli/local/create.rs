@@ -33,7 +33,7 @@ impl CreateFlags {
             create.check_new()?;
         }
 
-        let Some(source) = copy.read()? else {
+        let Some(source) = copy.read(progress)? else {
             return create.run(progress);
         };
 

@@ -87,8 +87,11 @@ def ask(server, command, is_dry):
 
 def execute(server, command, is_dry):
     end = time.monotonic() + SECONDS_MAX
+    # A restore takes a moment from the history if it can. Every other revision must come from the backups.
+    needs_backups = command.verb == 'restore' and isinstance(command.moment, int) and command.moment % 2
+    words = command.words() + ([f'--from={server.folder}/backups'] if needs_backups else [])
     while True:
-        code, output, errors = server.run(*command.words(), '--output=json', *(['--dry-run'] if is_dry else []))
+        code, output, errors = server.run(*words, '--output=json', *(['--dry-run'] if is_dry else []))
         if code != NOT_ARCHIVED[0] or NOT_ARCHIVED[1] not in errors:
             break
         if time.monotonic() > end:

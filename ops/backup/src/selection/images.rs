@@ -56,8 +56,15 @@ pub(super) fn states(
             .find(|(other, _)| *other == key)
             .map(|(_, record)| record.clone());
 
-        let backup = backup_of(&then);
-        (key, ImageStates::new(then, own, others, backup))
+        let noted = then.backup.clone();
+        let mut image = ImageStates::new(then, own, others, noted);
+
+        // An image that nodes keep needs no request to the destination.
+        if image.nodes.is_empty() {
+            image.backup = backup_of(&image.then);
+        }
+
+        (key, image)
     };
 
     then.into_iter().map(described).collect()

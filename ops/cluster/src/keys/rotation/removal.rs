@@ -372,7 +372,7 @@ fn in_backups(dir: &Path, view: &View, ids: &[String], server: &str) -> KeyUses 
                 let mut found = marked(files::open(&archive.with_extension("snapshot"))?, ids)?;
 
                 if backup.scheduled {
-                    found.extend(marked(files::open_archive(&archive, false)?.1, ids)?);
+                    found.extend(marked(backup.open_archive()?, ids)?);
                 }
 
                 Ok(found)
