@@ -5,12 +5,13 @@ use std::io::{BufRead as _, BufReader, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, ChildStdout, Stdio};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use tests::cluster::{KUBECTLS, cache, kontiki, kubectl};
 use tests::hosts::Hosts;
 use tests::wait::Wait;
 
 use super::page::CommandBlock;
+use super::sample::{self, ActualValues};
 
 /// A machine with a new home directory. All its processes end with this value.
 pub struct Machine {
@@ -19,6 +20,8 @@ pub struct Machine {
     answers: BufReader<ChildStdout>,
     folder: PathBuf,
     steps: usize,
+    /// What earlier steps have printed in place of the values in the page.
+    actual: ActualValues,
 }
 
 impl Machine {
@@ -73,6 +76,7 @@ impl Machine {
             answers,
             folder: folder.to_owned(),
             steps: 0,
+            actual: ActualValues::new(),
         };
 
         ensure!(machine.answer()? == "ready", "the machine did not start");
@@ -111,16 +115,22 @@ impl Machine {
             // After a timeout, the comparison below fails.
             let _ = Wait::MINUTE.block_until("the output appears", || {
                 output = read();
-                Ok(step.is_shown(&output))
+                Ok(step.compare(&output).is_some())
             });
         }
 
         let expected = step.output.as_deref().unwrap_or_default();
 
-        ensure!(
-            step.is_shown(&output),
-            "expected\n{expected}\n\nbut the output is\n{output}"
-        );
+        let Some(actual) = step.compare(&output) else {
+            bail!("expected\n{expected}\n\nbut the output is\n{output}");
+        };
+
+        self.actual.extend(actual);
+
+        // The author of a runbook copies its samples from here.
+        if step.is_of_runbook && std::env::var_os("PAGE").is_some() {
+            eprintln!("{}$ {}\n{output}", step.machine, step.script);
+        }
 
         Ok(())
     }
@@ -135,16 +145,18 @@ impl Machine {
             "[ ! -e {state} ] || . {state}\nexec >{log} 2>&1\n. \"$REPOSITORY/tests/nodes/docs/prepare.sh\"\n"
         );
 
+        let commands = sample::with_actual_revisions(&step.script, &self.actual);
+
         if step.in_background {
-            return format!("{begin}(\n{}\n) &\n", step.script);
+            return format!("{begin}(\n{commands}\n) &\n");
+        }
+
+        if !step.passes_state_on() {
+            return format!("{begin}set -e\n{commands}\n");
         }
 
         let save = format!("{{ export -p; echo \"cd $PWD\"; }} >{state}");
-
-        format!(
-            "{begin}trap 'code=$?; {save}; exit $code' EXIT\nset -e\n{}\n",
-            step.script
-        )
+        format!("{begin}trap 'code=$?; {save}; exit $code' EXIT\nset -e\n{commands}\n")
     }
 
     fn answer(&mut self) -> Result<String> {

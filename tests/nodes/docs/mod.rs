@@ -4,12 +4,15 @@
 //! repository. `page` describes how a page marks commands and their output, and how it continues on the machines of
 //! another page. `PAGE=README.md` plays one page, after those that it continues.
 
+mod hidden;
 mod images;
 mod machine;
 mod outside;
 mod page;
 mod profiles;
+mod runbook;
 mod runtime;
+mod sample;
 mod upgrade;
 
 use std::collections::BTreeMap;
@@ -19,6 +22,7 @@ use anyhow::{Context, Result};
 use tests::hosts::Hosts;
 use tests::local::LocalCluster;
 
+use self::hidden::HiddenFunctions;
 use self::machine::Machine;
 use self::page::DocsPage;
 
@@ -87,6 +91,18 @@ fn pages_can_be_played() {
 }
 
 #[test]
+fn no_hidden_step_does_the_work_of_the_reader() {
+    let script = std::fs::read_to_string(root().join("tests/nodes/docs/prepare.sh")).expect("prepare.sh");
+    let functions = HiddenFunctions::of(&script);
+
+    let pages = pages();
+    let errors = pages.iter().filter_map(|page| functions.check(page).err());
+    let wrong: Vec<String> = errors.map(|error| error.to_string()).collect();
+
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+}
+
+#[test]
 fn commands_of_the_documentation_work() {
     let pages = pages();
     let mut sequences = sequences(&pages);
@@ -138,8 +154,7 @@ fn play(pages: &[&DocsPage]) -> Result<()> {
     let mut machines = BTreeMap::new();
 
     for (host, name) in names.into_iter().enumerate() {
-        let shown = if name.is_empty() { "server" } else { &*name };
-        let machine = Machine::start(&hosts, host, shown, &folder.path().join(shown))?;
+        let machine = Machine::start(&hosts, host, &name, &folder.path().join(&name))?;
         machines.insert(name, machine);
     }
 

@@ -1,26 +1,31 @@
 //! Reads the commands of a page and their expected output.
 //!
 //! A block with the language `sh` contains commands, and a block with the language `text` after it contains their output.
-//! `…` stands for any text in a line, and alone for any lines. A comment before a block contains directives, separated by
-//! semicolons:
+//! `sample` compares them. A comment before a block contains directives, separated by semicolons:
 //!
 //! ```text
 //! <!-- test: skip: REASON -->      the commands are not run, and the test prints the reason
-//! <!-- test: on NAME -->           they run on another machine than the first one
+//! <!-- test: on NAME -->           they run on another machine than `server`
 //! <!-- test: background -->        they continue to run while later blocks are played
 //! <!-- test: exit 7 -->            they fail with this exit code
 //! <!-- test: off NAME -->          the machine is lost at this place of the page
 //! ```
 //!
-//! `<!-- test: prepare: COMMANDS -->` runs commands that the page does not show, to create the situation that it assumes.
-//! Anything longer than a line is a function in prepare.sh.
+//! `<!-- test: prepare: FUNCTION -->` calls a function of prepare.sh that the page does not show; `hidden` has the rules.
+//! `<!-- test: runbook -->` marks a page whose commands are in numbered steps (see `runbook`), and whose output is real.
 //! `<!-- test: after docs/start/install.md -->` plays the page after that one, on its machines, so that both share a cluster.
 //! `<!-- test: long -->` plays the page only if `PAGE` names it, as `./x test full manual` does.
 
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use regex::Regex;
+
+use super::runbook::StepHosts;
+use super::sample::{self, ActualValues};
+
+/// The machine of the commands that name none.
+const DEFAULT_MACHINE: &str = "server";
 
 /// Commands that users type, perhaps after a prompt. A block that contains one must be played or skipped with a reason.
 const COMMAND: &str = r"^\s*([\w@-]*[#$]\s+)?(sudo\s+)?(\./x|kontiki|kubectl|systemctl|curl|docker)\s";
@@ -39,16 +44,20 @@ pub struct DocsPage {
 }
 
 /// The commands of one block.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CommandBlock {
     /// The line of the block in the page.
     pub line: usize,
     /// The commands.
     pub script: String,
-    /// The name of the machine; empty for the first one.
+    /// The name of the machine.
     pub machine: String,
     /// Whether the machine is lost instead of running commands.
     pub is_lost: bool,
+    /// Whether the page does not show the commands.
+    pub is_hidden: bool,
+    /// Whether the block is a step of a runbook.
+    pub is_of_runbook: bool,
     /// Whether later steps start while the commands run.
     pub in_background: bool,
     /// The expected exit code.
@@ -65,8 +74,10 @@ impl CommandBlock {
         let mut step = Self {
             line,
             script,
-            machine: String::new(),
+            machine: DEFAULT_MACHINE.to_owned(),
             is_lost: false,
+            is_hidden: false,
+            is_of_runbook: false,
             in_background: false,
             code: 0,
             skipped: None,
@@ -96,68 +107,75 @@ impl CommandBlock {
         Ok(step)
     }
 
-    /// Whether the output is the one that the page shows. Both are masked.
-    pub fn is_shown(&self, output: &str) -> bool {
-        let Some(shown) = &self.output else { return true };
+    /// `None` if the output is not the one that the page shows.
+    pub fn compare(&self, output: &str) -> Option<ActualValues> {
+        match &self.output {
+            None => Some(ActualValues::new()),
+            Some(shown) if self.is_of_runbook => sample::find_sample(shown, output),
+            Some(shown) => sample::has_outline(shown, output).then(ActualValues::new),
+        }
+    }
 
-        let lines = tests::mask::mask(shown)
+    /// Whether later steps get the variables and the working directory that this one leaves.
+    pub fn passes_state_on(&self) -> bool {
+        !self.is_hidden || self.script.starts_with("given_")
+    }
+}
+
+impl DocsPage {
+    /// Fails if a command is in a block that is neither played nor skipped.
+    pub fn parse(path: PathBuf, text: &str) -> Result<Self> {
+        let steps = steps(text).with_context(|| path.display().to_string())?;
+
+        let after = text
             .lines()
-            .map(line_pattern)
-            .collect::<String>();
+            .find_map(|line| line.strip_prefix("<!-- test: after ")?.strip_suffix(" -->"));
 
-        let pattern = Regex::new(&format!("(?m)^{lines}")).expect("an escaped text is a valid expression");
-        pattern.is_match(&format!("{}\n", tests::mask::mask(output)))
+        Ok(Self {
+            path,
+            after: after.map(PathBuf::from),
+            is_long: has_mark(text, "long"),
+            steps,
+        })
     }
 }
 
-fn line_pattern(line: &str) -> String {
-    let line = line.trim_end();
-
-    if line == "…" {
-        return r"(?:.*\n)*?".to_owned();
-    }
-
-    // `$` before the line feed allows for spaces at the end of a line.
-    format!("{} *\n", regex::escape(line).replace('…', ".*"))
-}
-
-/// Reads the steps of a page. Fails if a command is in a block that is neither played nor skipped.
+/// Reads the steps of a page.
 pub fn read(root: &Path, path: PathBuf) -> Result<DocsPage> {
     let text =
         std::fs::read_to_string(root.join(&path)).with_context(|| format!("reading {}", path.display()))?;
 
-    let steps = steps(&text).with_context(|| path.display().to_string())?;
+    DocsPage::parse(path, &text)
+}
 
-    let after = text
-        .lines()
-        .find_map(|line| line.strip_prefix("<!-- test: after ")?.strip_suffix(" -->"));
-
-    let is_long = text.lines().any(|line| line == "<!-- test: long -->");
-
-    Ok(DocsPage {
-        path,
-        after: after.map(PathBuf::from),
-        is_long,
-        steps,
-    })
+fn has_mark(text: &str, mark: &str) -> bool {
+    let comment = format!("<!-- test: {mark} -->");
+    text.lines().any(|line| line == comment)
 }
 
 fn steps(text: &str) -> Result<Vec<CommandBlock>> {
     let command = Regex::new(COMMAND).expect("a constant expression");
+    let is_runbook = has_mark(text, "runbook");
+
     let mut steps: Vec<CommandBlock> = Vec::new();
     let mut directives = String::new();
-    let mut lines = text.lines().enumerate();
+    let mut hosts = StepHosts::default();
+    let mut lines = (1..).zip(text.lines());
 
     while let Some((number, line)) = lines.next() {
+        hosts.follow(line);
+
         let Some(language) = line.trim_start().strip_prefix("```") else {
             if let Some(comment) = line.trim().strip_prefix("<!-- test: ") {
                 let comment = comment.trim_end_matches("-->").trim();
 
-                if let Some((before, commands)) = comment.split_once("prepare: ") {
-                    steps.push(CommandBlock::new(number + 1, commands.to_owned(), before)?);
+                if let Some((before, function)) = comment.split_once("prepare: ") {
+                    let mut step = CommandBlock::new(number, function.to_owned(), before)?;
+                    step.is_hidden = true;
+                    steps.push(step);
                 } else if comment.starts_with("off ") {
-                    steps.push(CommandBlock::new(number + 1, String::new(), comment)?);
-                } else if !comment.starts_with("after ") && comment != "long" {
+                    steps.push(CommandBlock::new(number, String::new(), comment)?);
+                } else if !comment.starts_with("after ") && !["long", "runbook"].contains(&comment) {
                     directives = comment.to_owned();
                 }
             } else if !line.trim().is_empty() {
@@ -177,24 +195,63 @@ fn steps(text: &str) -> Result<Vec<CommandBlock>> {
             .collect();
 
         let directives = std::mem::take(&mut directives);
+        let block = body.join("\n");
 
-        match (language.trim(), steps.last_mut()) {
-            ("sh", _) => steps.push(CommandBlock::new(number + 1, body.join("\n"), &directives)?),
-            ("text", Some(step)) if step.output.is_none() => step.output = Some(body.join("\n")),
+        match (language.trim(), steps.last()) {
+            ("sh", _) if is_runbook => {
+                ensure!(
+                    !hosts.0.is_empty(),
+                    "line {number}: the block is in no step that begins with its host"
+                );
+                let step = CommandBlock::new(number, block, &directives)?;
+
+                steps.extend(hosts.0.iter().map(|host| CommandBlock {
+                    machine: host.clone(),
+                    is_of_runbook: true,
+                    ..step.clone()
+                }));
+            }
+            ("sh", _) => steps.push(CommandBlock::new(number, block, &directives)?),
+            ("text", Some(last)) if last.output.is_none() => {
+                ensure!(
+                    !(is_runbook && block.contains('…')),
+                    "line {number}: a runbook shows real output"
+                );
+                let line = last.line;
+
+                for step in steps.iter_mut().filter(|step| step.line == line) {
+                    step.output = Some(block.clone());
+                }
+            }
             _ => {
                 let typed = body.iter().find(|line| command.is_match(line));
 
                 if let Some(typed) = typed.filter(|_| !directives.starts_with("skip: ")) {
-                    bail!(
-                        "line {}: `{typed}` is not in a block with the language sh",
-                        number + 1
-                    );
+                    bail!("line {number}: `{typed}` is not in a block with the language sh");
                 }
             }
         }
     }
 
     Ok(steps)
+}
+
+#[test]
+fn a_runbook_has_steps_with_hosts_and_real_output() {
+    let runbook = |step: &str, output: &str| {
+        steps(&format!(
+            "<!-- test: runbook -->\n{step}\n\n   ```sh\n   a\n   ```\n\n   ```text\n   {output}\n   ```\n"
+        ))
+    };
+
+    let played = runbook("1. On `b` and `c`, look at `d`:", "e").expect("a valid page");
+    let machines: Vec<_> = played.iter().map(|step| &*step.machine).collect();
+
+    assert_eq!(machines, ["b", "c"]);
+    assert!(played.iter().all(|step| step.compare("f").is_none()));
+    assert!(runbook("1. Look:", "e").is_err());
+    assert!(runbook("On `b`, look:", "e").is_err());
+    assert!(runbook("1. On `b`, look:", "e …").is_err());
 }
 
 #[test]
@@ -211,8 +268,8 @@ fn reads_commands_with_their_output() {
         (3, "a\nb", "b", 7)
     );
 
-    assert!(step.is_shown("before\nc 1\nafter"));
-    assert!(!step.is_shown("before c 1"));
+    assert!(step.compare("before\nc 1\nafter").is_some());
+    assert!(step.compare("before c 1").is_none());
 }
 
 #[test]

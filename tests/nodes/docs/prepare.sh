@@ -1,6 +1,6 @@
 #!/bin/sh
-# The situations that pages assume, and the checks that they do not show. Each step of a page can call these functions, which run
-# on its machine with `set -e`.
+# The steps that pages do not show: what their readers have (given_), what happens to them (world_), and assertions (check_).
+# hidden.rs has the rules. The functions run on the machine of their step with `set -e`.
 
 until_exists() { until test -e "$1"; do sleep 0.1; done; }
 
@@ -20,30 +20,48 @@ start_dev() {
     export KUBECONFIG="$HOME/config"
 }
 
-# start_service [FLAG…]: runs a server without a node, from the example of a unit.
-start_service() {
-    cp "$KONTIKI" /usr/local/bin/
-    sed "s|kontiki server|& --no-agent${1:+ $*}|" examples/service/kontiki.service >/etc/systemd/system/kontiki.service
-    systemctl start kontiki
-    until_exists /etc/kontiki/kubeconfig
+given_a_host() { :; }
+
+given_a_cluster() { start_dev; }
+
+given_a_cluster_with_the_default_issuer() { start_dev --service-account-issuer https://kubernetes.default.svc.cluster.local; }
+
+given_an_installed_server() {
+    link_helm
+    kontiki install server
+    export KUBECONFIG=/etc/kontiki/kubeconfig
 }
 
-start_service_with_a_configmap() {
-    start_service
+given_an_installed_server_with_a_secret() {
+    given_an_installed_server
+    kubectl create secret generic database --from-literal password=first
+}
+
+given_a_server_without_a_node() {
+    cp "$KONTIKI" /usr/local/bin/
+    sed 's|kontiki server|& --no-agent|' examples/service/kontiki.service >/etc/systemd/system/kontiki.service
+    systemctl start kontiki
+    until_exists /etc/kontiki/kubeconfig
     export KUBECONFIG=/etc/kontiki/kubeconfig
+}
+
+given_a_server_with_a_configmap() {
+    given_a_server_without_a_node
     kubectl create configmap important --from-literal=answer=42
 }
 
-start_first_of_three() {
-    start_service
-    cp /var/lib/kontiki/server/join-token token
-    send_to 'second third' token
-    KUBECONFIG=/etc/kontiki/kubeconfig kubectl create secret generic important --from-literal=answer=42
+given_a_deleted_configmap() { kubectl delete configmap important; }
+
+given_a_secret() { kubectl --kubeconfig /etc/kontiki/kubeconfig create secret generic important --from-literal=answer=42; }
+
+given_a_first_server() {
+    kontiki install server --no-agent --no-check
+    send_to second /var/lib/kontiki/server/join-token
 }
 
-join_first() { start_service --join https://10.0.0.11:6443 --token-file "$HOME/token"; }
+given_a_second_server() { kontiki install server --no-agent --no-check --join https://10.0.0.11:6443 --token-file ~/join-token; }
 
-start_service_with_a_node() {
+given_a_server_with_a_node() {
     systemctl start containerd
     until_exists /run/containerd/containerd.sock
     cp examples/service/kontiki.service /etc/systemd/system/
@@ -55,7 +73,39 @@ start_service_with_a_node() {
     export KUBECONFIG=/etc/kontiki/kubeconfig
 }
 
-use_containerd_of_the_host() {
+given_a_server_with_a_pod() {
+    until kubectl get --raw /readyz; do sleep 0.2; done
+    kubectl run pause --image=registry.k8s.io/pause --overrides '{"spec": {"nodeName": "server"}}'
+}
+
+# The test has no internet, so the node gets the image that it would pull.
+world_a_registry_has_busybox() {
+    ctr --address /run/kontiki-containerd/containerd.sock --namespace k8s.io images import "$KONTIKI_CACHE/images/busybox.tar"
+}
+
+world_the_encryption_key_is_lost() { rm /var/lib/kontiki/server/encryption.key; }
+
+# The machines share no file system, so the disk with the backups passes through the folder of the test.
+world_the_disk_of_backups_is_detached() { cp -a /var/backups/kontiki "$HOME/../../detached"; }
+
+world_the_disk_of_backups_is_attached() {
+    mkdir -p /var/backups
+    cp -a "$HOME/../../detached" /var/backups/kontiki
+}
+
+check_that_there_are_no_warnings() {
+    warnings=$(kubectl -n shop get events --field-selector type=Warning,reason!=Unhealthy --no-headers --ignore-not-found)
+    echo "$warnings"
+    test -z "$warnings"
+}
+
+check_that_an_installation_without_a_pod_network_says_so() {
+    target/release/kontiki install server --cni none 2>log
+    grep 'not checked.*the network of pods is not installed yet' log
+    rm log
+}
+
+given_a_host_that_uses_its_own_containerd() {
     mkdir -p /etc/kontiki/config.d
     echo 'runtime-endpoint: /run/containerd/containerd.sock' >/etc/kontiki/config.d/runtime.yaml
     systemctl start containerd
@@ -124,20 +174,14 @@ check_that_a_disk_for_volumes_is_emptied() {
     check_that_files_and_rules_are_gone
 }
 
-send_credentials_of_the_bucket() {
-    printf '%s\n' AWS_ACCESS_KEY_ID=kontiki AWS_SECRET_ACCESS_KEY=not-a-secret AWS_REGION=test AWS_ENDPOINT=http://10.0.0.12:8333 \
-        AWS_ALLOW_HTTP=true >s3.env
-    send_to 'store second third new' s3.env
-    mv s3.env "$HOME"
-}
-
 use_the_bucket() {
-    set -a
-    # shellcheck source=/dev/null
-    . "$HOME/s3.env"
+    export AWS_ACCESS_KEY_ID=kontiki AWS_SECRET_ACCESS_KEY=not-a-secret AWS_REGION=test AWS_ENDPOINT=http://10.0.0.12:8333 \
+        AWS_ALLOW_HTTP=true
 }
 
-start_the_bucket() {
+given_the_credentials_of_the_bucket() { use_the_bucket; }
+
+world_a_bucket_exists() {
     use_the_bucket
     mkdir "$HOME/weed"
     weed server -dir "$HOME/weed" -ip 10.0.0.12 -s3 -master.volumeSizeLimitMB 64 -volume.max 40 >"$HOME/weed.log" 2>&1 &
@@ -147,25 +191,21 @@ start_the_bucket() {
     done
 }
 
-install_first_with_the_bucket() {
+given_a_first_server_with_the_bucket() {
     use_the_bucket
-    link_helm
-    kontiki install server
-    export KUBECONFIG=/etc/kontiki/kubeconfig
+    given_an_installed_server
     send_to 'second third' /var/lib/kontiki/server/join-token
 }
 
-wait_for_a_backup_of_confirmed_writes() {
-    until [ -s confirmed ]; do sleep 1; done
-    since=$(date -u +%FT%T.9)
-    until kubectl get pv -o 'jsonpath={..annotations.kontiki\.local/backup}' |
-        python3 -c "import json, sys; sys.exit(json.load(sys.stdin)['last']['time'] < '$since')" 2>/dev/null; do sleep 2; done
+given_another_server_with_the_bucket() {
+    use_the_bucket
+    kontiki install server --join https://10.0.0.11:6443 --token-file ~/join-token
 }
 
 # run_busybox NAME OVERRIDES
 run_busybox() { kubectl run "$1" --image busybox:1.36 --override-type strategic --overrides "$2" -- sleep 9999; }
 
-start_a_cluster_with_troubles() {
+given_a_cluster_with_troubles() {
     kontiki local create --offline --image "$KONTIKI_CACHE/images/busybox.tar"
     KUBECONFIG=$(kontiki local kubeconfig)
     export KUBECONFIG
@@ -178,17 +218,45 @@ start_a_cluster_with_troubles() {
     until kubectl events --for pod/reader | grep FailedMount >/dev/null; do sleep 0.2; done
 }
 
-install_first_with_a_mirror() {
+# The name of the registry of the examples leads to the one on the laptop.
+given_a_host_that_reaches_the_registry() {
     mkdir -p /etc/kontiki
     echo 'mirrors: {registry.example: {endpoint: ["http://10.0.0.13:5000"]}}' >/etc/kontiki/registries.yaml
-    kontiki install server
-    export KUBECONFIG=/etc/kontiki/kubeconfig
-    send_to 'second third new' /var/lib/kontiki/server/agent-token /etc/kontiki/registries.yaml
 }
 
-push_news_to_the_registry() {
+given_a_server_that_reaches_the_registry() {
+    given_a_host_that_reaches_the_registry
+    given_an_installed_server
+    send_to second /var/lib/kontiki/server/agent-token
+}
+
+given_a_worker_that_reaches_the_registry() {
+    given_a_host_that_reaches_the_registry
+    kontiki install agent --join https://10.0.0.11:6443 --token-file ~/agent-token
+}
+
+given_a_laptop_with_docker() {
+    # shellcheck source=tests/nodes/docs/engines.sh
+    . tests/nodes/docs/engines.sh
+    start_engines
+    mkdir -p ~/shop ~/.kube
+    cd ~/shop || exit
+}
+
+world_the_registry_gets_an_image() {
     echo 'from the registry' >index.html
     sed 's|busybox /bin/|busybox /usr/bin/|' Dockerfile >News
     docker build --quiet --file News --tag localhost:5000/news:1 .
     docker push localhost:5000/news:1
+}
+
+world_the_registry_fails() {
+    kill "$(cat /run/docker-registry.pid)"
+    while curl -s http://10.0.0.13:5000/v2/; do sleep 0.2; done
+}
+
+check_that_each_form_of_an_image_can_be_pushed() {
+    # shellcheck source=tests/nodes/docs/engines.sh
+    . ~/kontiki/tests/nodes/docs/engines.sh
+    push_each_form
 }
