@@ -8,6 +8,7 @@ use command::failure::{Failure, FailureCode};
 use command::output::answer;
 use command::process::run;
 use kontiki_cluster::config::address::{HostAddresses, ListenScope, ServerAddresses};
+use kontiki_cluster::config::joined_network::JoinedNetwork;
 use kontiki_cluster::peers::WitnessEnrolment;
 use kontiki_cluster::witness::{self, WitnessConfig};
 use kontiki_host::data_disk::DataDisk;
@@ -76,12 +77,17 @@ impl WitnessArgs {
 
         let listener = listen(self.bind, self.peer_port, Some("--peer-port"))?;
 
-        let addresses = ServerAddresses::choose(
-            ListenScope::of(&listener)?,
-            self.advertise_address,
-            None,
-            &HostAddresses::read(),
-        )?;
+        let is_pinned = self.advertise_address.is_some() || !self.bind.is_unspecified();
+        let is_new = enrolment.is_some() && !is_pinned;
+        let joins = if is_new { self.join.as_deref() } else { None };
+        let mut host = HostAddresses::read();
+
+        if let Some(network) = JoinedNetwork::establish(&dir, joins, &host)? {
+            network.apply(&mut host);
+        }
+
+        let addresses =
+            ServerAddresses::choose(ListenScope::of(&listener)?, self.advertise_address, None, &host)?;
 
         let address = SocketAddr::new(addresses.advertise, bound_port(&listener)?);
 

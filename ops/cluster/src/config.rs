@@ -4,6 +4,7 @@ pub mod address;
 pub mod cluster;
 pub mod features;
 pub mod files;
+pub mod joined_network;
 pub mod k3s;
 pub mod own_url;
 pub mod proxy;

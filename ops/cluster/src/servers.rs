@@ -95,6 +95,18 @@ impl ServerPool {
         used.into_iter().chain(known.iter().cloned()).collect()
     }
 
+    /// The known servers besides the one in use.
+    pub(crate) fn unused(&self) -> Vec<String> {
+        let state = self.state();
+
+        state
+            .known
+            .iter()
+            .filter(|known| **known != state.used)
+            .cloned()
+            .collect()
+    }
+
     /// Returns what is cancelled when the server in use fails a check or is given up. The way to it may have changed then.
     pub(crate) fn steady(&self) -> CancellationToken {
         let mut state = self.state();

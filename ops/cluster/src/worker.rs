@@ -31,7 +31,7 @@ use tokio::sync::watch;
 
 use crate::config::cluster::{ClusterSettings, RequestedSettings};
 use crate::servers::{self, ServerPool};
-use crate::{annotation, node, transport};
+use crate::{annotation, node, shared_address, transport};
 use authorities::TrustedAuthorities;
 use certificates::{NodeCertificate, NodeCertificateKind};
 use files::SERVERS;
@@ -166,6 +166,11 @@ impl JoinedWorker {
             .keep(client, self.servers, names, self.host_key, tunnel, serving)
             .await;
     }
+}
+
+/// Whether the node with this data directory has joined a cluster.
+pub fn has_joined(dir: &Path) -> bool {
+    dir.join(join::AUTHORITY).exists()
 }
 
 /// Asks the cluster about the node that has joined with the certificates in `dir`.
@@ -382,6 +387,8 @@ impl JoinedCluster {
             retrying("tunnel", || tunnel.keep(&servers, client.clone(), &name)),
             retrying("server-list", follow_servers),
             retrying("server-check", || servers.check()),
+            retrying("shared-address", || shared_address::watch(&servers, || tunnel
+                .is_unneeded())),
             retrying("client-certificate", renew_client),
             retrying("serving-certificate", renew_serving),
         );

@@ -4,19 +4,17 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, UdpSocket};
 
 use command::failure::{Failure, FailureCode, FailureContext};
-use nix::sys::socket::{getsockopt, sockopt};
+use nix::sys::socket::{SockaddrStorage, getsockopt, sockopt};
 
 /// Addresses of the documentation networks. A route to them is the route to other networks.
-const ELSEWHERE: [(IpAddr, IpAddr); 2] = [
-    (
-        IpAddr::V4(Ipv4Addr::UNSPECIFIED),
-        IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)),
-    ),
-    (
-        IpAddr::V6(Ipv6Addr::UNSPECIFIED),
-        IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1)),
-    ),
+const ELSEWHERE: [IpAddr; 2] = [
+    IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)),
+    IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1)),
 ];
+/// The interfaces for pods and Services. Their addresses stay while the host has none, and never lead to it.
+const CLUSTER_INTERFACES: [&str; 4] = ["cni0", "kube-ipvs0", "kontiki-vxlan", "kontiki-wg"];
+/// Any port serves to look up a route.
+const DISCARD_PORT: u16 = 9;
 
 /// The addresses of a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,7 +43,16 @@ pub struct HostAddresses {
     /// The addresses that the host sends from, the preferred one first.
     outgoing: Vec<IpAddr>,
     /// The addresses of all interfaces.
-    all: Vec<IpAddr>,
+    all: Vec<InterfaceAddress>,
+}
+
+/// An address that this host has.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct InterfaceAddress {
+    pub(crate) address: IpAddr,
+    pub(crate) interface: String,
+    /// Whether its network has no other address, as is usual for one that moves between hosts.
+    pub(crate) is_single: bool,
 }
 
 impl ListenScope {
@@ -73,33 +80,53 @@ impl ListenScope {
     }
 
     fn accepts(&self, address: IpAddr, host: &HostAddresses) -> bool {
-        let is_own = address.is_loopback() || host.all.contains(&address);
+        let is_own = address.is_loopback() || host.has(address);
         self.address == address || (self.address.is_unspecified() && self.accepts_family(address) && is_own)
     }
 }
 
 impl HostAddresses {
-    /// Reads the addresses of this host. Sends nothing: connecting a UDP socket only makes the kernel choose the source
-    /// address from the routing table.
+    /// Reads the addresses of this host.
     pub fn read() -> Self {
-        let source = |(any, elsewhere): (IpAddr, IpAddr)| {
-            let socket = UdpSocket::bind((any, 0)).ok()?;
-            socket.connect(SocketAddr::new(elsewhere, 9)).ok()?;
-            Some(socket.local_addr().ok()?.ip())
-        };
-
         let interfaces = nix::ifaddrs::getifaddrs().into_iter().flatten();
 
-        let addresses = interfaces.filter_map(|interface| {
-            let address = interface.address?;
-            let v4 = address.as_sockaddr_in().map(|address| IpAddr::V4(address.ip()));
-            v4.or_else(|| address.as_sockaddr_in6().map(|address| IpAddr::V6(address.ip())))
+        let all = interfaces.filter_map(|interface| {
+            let is_single = match interface.netmask.as_ref().and_then(ip_of) {
+                Some(IpAddr::V4(mask)) => mask.to_bits() == u32::MAX,
+                Some(IpAddr::V6(mask)) => mask.to_bits() == u128::MAX,
+                None => false,
+            };
+
+            Some(InterfaceAddress {
+                address: ip_of(interface.address.as_ref()?)?,
+                interface: interface.interface_name,
+                is_single,
+            })
         });
 
         Self {
-            outgoing: ELSEWHERE.into_iter().filter_map(source).collect(),
-            all: addresses.collect(),
+            outgoing: outgoing().collect(),
+            all: all.collect(),
         }
+    }
+
+    /// Whether an interface has this address.
+    pub fn has(&self, address: IpAddr) -> bool {
+        self.find(address).is_some()
+    }
+
+    pub(crate) fn find(&self, address: IpAddr) -> Option<&InterfaceAddress> {
+        self.all.iter().find(|own| own.address == address)
+    }
+
+    /// Whether the host sends from this address, or prefers it.
+    pub(crate) fn sends_from(&self, address: IpAddr) -> bool {
+        self.outgoing.contains(&address)
+    }
+
+    /// Makes one of the addresses the most probable one.
+    pub(super) fn prefer(&mut self, address: IpAddr) {
+        self.outgoing.insert(0, address);
     }
 
     /// The address of a worker node on this host: the given one, or the one that other hosts most probably reach.
@@ -108,10 +135,14 @@ impl HostAddresses {
     /// The given address is not one of this host, or the host has none that others can reach.
     pub fn node_address(&self, given: Option<IpAddr>) -> Result<IpAddr, Failure> {
         match given {
-            Some(given) if self.all.contains(&given) && !given.is_loopback() => Ok(given),
+            Some(given) if self.has(given) && !given.is_loopback() => Ok(given),
             Some(given) => {
-                let all = self.all.iter().filter(|address| !address.is_loopback());
-                let all: Vec<String> = all.map(ToString::to_string).collect();
+                let all = self
+                    .all
+                    .iter()
+                    .map(|own| own.address)
+                    .filter(|address| !address.is_loopback());
+                let all: Vec<String> = all.map(|address| address.to_string()).collect();
 
                 Err(Failure::new(FailureCode::Usage, format!("{given} cannot be the address of this node"))
                     .why(format!("the addresses of this host are: {}", all.join(", ")))
@@ -137,12 +168,74 @@ impl HostAddresses {
             IpAddr::V6(address) => address.is_unicast_link_local(),
         };
 
-        let candidates = self.outgoing.iter().chain(&self.all).copied();
+        let of_cluster = |own: &InterfaceAddress| CLUSTER_INTERFACES.contains(&own.interface.as_str());
+        let outgoing = self
+            .outgoing
+            .iter()
+            .copied()
+            .filter(move |address| !self.find(*address).is_some_and(of_cluster));
+        let others = self
+            .all
+            .iter()
+            .filter(move |own| !of_cluster(own))
+            .map(|own| own.address);
 
-        candidates.filter(move |address| {
+        outgoing.chain(others).filter(move |address| {
             !address.is_loopback() && !address.is_unspecified() && !is_link_local(address)
         })
     }
+
+    /// A host for tests, from a text such as `eth0 10.0.0.5/24 default, eth1 10.1.0.5/32`.
+    #[cfg(test)]
+    pub(crate) fn described(text: &str) -> Self {
+        let mut host = Self::default();
+
+        for part in text.split_terminator(", ") {
+            let words: Vec<&str> = part.split([' ', '/']).collect();
+            let address = words[1].parse().expect("an address");
+
+            if words.contains(&"default") {
+                host.outgoing.push(address);
+            }
+
+            host.all.push(InterfaceAddress {
+                address,
+                interface: words[0].to_owned(),
+                is_single: ["32", "128"].contains(&words[2]),
+            });
+        }
+
+        host
+    }
+}
+
+/// The addresses that this host sends from to other networks, at most one per family.
+pub(crate) fn outgoing() -> impl Iterator<Item = IpAddr> {
+    ELSEWHERE.into_iter().filter_map(source_towards)
+}
+
+/// The address that this host sends from to a destination. Sends nothing: connecting a UDP socket only makes the kernel choose
+/// the source address from the routing table.
+pub(crate) fn source_towards(destination: IpAddr) -> Option<IpAddr> {
+    let any = match destination {
+        IpAddr::V4(_) => IpAddr::V4(Ipv4Addr::UNSPECIFIED),
+        IpAddr::V6(_) => IpAddr::V6(Ipv6Addr::UNSPECIFIED),
+    };
+
+    let socket = UdpSocket::bind((any, 0)).ok()?;
+    socket.connect(SocketAddr::new(destination, DISCARD_PORT)).ok()?;
+    Some(socket.local_addr().ok()?.ip())
+}
+
+/// Whether this is the first address of this host in its network. Unlike [`HostAddresses::read`], it does not list the
+/// addresses, of which each Service has one in IPVS mode.
+pub(crate) fn is_primary(address: IpAddr) -> bool {
+    source_towards(address) == Some(address)
+}
+
+fn ip_of(address: &SockaddrStorage) -> Option<IpAddr> {
+    let v4 = address.as_sockaddr_in().map(|address| IpAddr::V4(address.ip()));
+    v4.or_else(|| address.as_sockaddr_in6().map(|address| IpAddr::V6(address.ip())))
 }
 
 impl ServerAddresses {
@@ -189,8 +282,7 @@ impl ServerAddresses {
             .unwrap_or(advertise);
 
         // The agent and the DNS resolver listen on the node's address, which pods have to reach.
-        let is_foreign =
-            !advertise.is_loopback() && advertise != bound.address && !host.all.contains(&advertise);
+        let is_foreign = !advertise.is_loopback() && advertise != bound.address && !host.has(advertise);
 
         let is_of_family = |address: IpAddr| address.is_ipv4() == advertise.is_ipv4();
 
@@ -287,10 +379,7 @@ mod tests {
 
     #[test]
     fn a_node_has_an_address_of_its_host() {
-        let host = HostAddresses {
-            outgoing: vec![ip("10.0.0.5")],
-            all: ["127.0.0.1", "10.0.0.5", "10.1.0.5"].map(ip).into(),
-        };
+        let host = HostAddresses::described("lo 127.0.0.1/8, eth0 10.0.0.5/24 default, eth1 10.1.0.5/24");
 
         let chosen = |given| host.node_address(given).map_err(|failure| failure.code());
         assert_eq!(chosen(None), Ok(ip("10.0.0.5")));
@@ -308,12 +397,9 @@ mod tests {
 
     #[test]
     fn the_kubeconfig_has_an_address_that_the_server_listens_on() {
-        let host = HostAddresses {
-            outgoing: vec![ip("10.0.0.5"), ip("fd00::5")],
-            all: ["127.0.0.1", "10.0.0.5", "10.1.0.5", "::1", "fd00::5", "fe80::5"]
-                .map(ip)
-                .into(),
-        };
+        let host = HostAddresses::described(
+            "lo 127.0.0.1/8, eth0 10.0.0.5/24 default, eth1 10.1.0.5/24, lo ::1/128, eth0 fd00::5/64 default, eth0 fe80::5/64",
+        );
 
         for (given, expected) in [
             (
@@ -410,10 +496,7 @@ mod tests {
 
     #[test]
     fn a_host_without_a_route_uses_the_address_of_an_interface() {
-        let host = HostAddresses {
-            outgoing: Vec::new(),
-            all: vec![ip("127.0.0.1"), ip("10.0.0.5")],
-        };
+        let host = HostAddresses::described("lo 127.0.0.1/8, eth0 10.0.0.5/24");
 
         check(
             &host,
@@ -421,10 +504,7 @@ mod tests {
             "advertise 10.0.0.5, public 10.0.0.5, node 10.0.0.5",
         );
 
-        let alone = HostAddresses {
-            outgoing: Vec::new(),
-            all: vec![ip("127.0.0.1")],
-        };
+        let alone = HostAddresses::described("lo 127.0.0.1/8, cni0 10.244.0.1/24, kube-ipvs0 10.96.0.1/32");
 
         check(&alone, bind("0.0.0.0"), "exit code 4");
         check(

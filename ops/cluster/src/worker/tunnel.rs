@@ -80,6 +80,11 @@ impl NodeTunnel {
             .await;
     }
 
+    /// Whether it is known that the servers reach this node directly.
+    pub(super) fn is_unneeded(&self) -> bool {
+        *self.is_needed.borrow() == Some(false)
+    }
+
     async fn keep_open(&self, servers: &ServerPool) {
         if self.mode == TunnelMode::Never {
             return self.set_needed(false);
