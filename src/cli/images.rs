@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use nodeagent::ImageFiles;
 
-const REGISTRIES: &str = "/etc/kontiki/registries.yaml";
+pub(super) const REGISTRIES: &str = "/etc/kontiki/registries.yaml";
 
 #[derive(Debug, Args)]
 pub(super) struct ImageFlags {

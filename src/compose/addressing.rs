@@ -71,8 +71,8 @@ impl NodeAddressing {
         }
     }
 
-    /// Where the proxy of a node with these addresses opens ports.
-    pub(super) fn openings(&self, node: &[IpAddr], cluster: &ClusterSettings) -> NodeExposure {
+    /// The exposure of a node with these addresses, on the host as it is now.
+    pub(super) fn exposure(&self, node: &[IpAddr], cluster: &ClusterSettings) -> NodeExposure {
         let is_of_cluster = |address: IpAddr| {
             cluster
                 .cluster_cidr
@@ -86,7 +86,12 @@ impl NodeAddressing {
             .filter(|address| !is_of_cluster(*address))
             .collect();
 
-        let mut openings = NodeExposure::new(self.ranges(node), node, &self.external, &host);
+        NodeExposure::new(self.ranges(node), node, &self.external, &host)
+    }
+
+    /// Where the proxy of a node with these addresses opens ports.
+    pub(super) fn openings(&self, node: &[IpAddr], cluster: &ClusterSettings) -> NodeExposure {
+        let mut openings = self.exposure(node, cluster);
 
         if openings
             .balancers

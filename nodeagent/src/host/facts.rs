@@ -1,4 +1,4 @@
-//! Facts about the host, read once at the start: the host does not change while it runs.
+//! Facts about the host, read once at the start. With `capacity`, the process notices that they are outdated.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -9,6 +9,9 @@ use super::machine::MachineTopology;
 use crate::cgroups;
 use crate::settings::{CpuPolicy, EvictionSignal};
 use crate::{AgentOptions, ReservedResources};
+
+/// Has a folder for each size of huge pages.
+pub(super) const HUGE_PAGES: &str = "/sys/kernel/mm/hugepages";
 
 /// Facts about the host.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -79,7 +82,7 @@ impl HostFacts {
             },
             reserved_cpus,
             machine,
-            huge_pages: huge_pages(Path::new("/sys/kernel/mm/hugepages")),
+            huge_pages: huge_pages(Path::new(HUGE_PAGES)),
             thermal_counters: thermal_counters(Path::new("/sys/devices/system/cpu")),
             system_uuid: if uuid.is_empty() { machine_id.clone() } else { uuid },
             machine_id,
@@ -155,7 +158,7 @@ fn reserved_cpus(options: &AgentOptions, machine: &MachineTopology) -> BTreeSet<
         .collect()
 }
 
-fn huge_pages(directory: &Path) -> BTreeMap<String, u64> {
+pub(super) fn huge_pages(directory: &Path) -> BTreeMap<String, u64> {
     let read = |entry: std::fs::DirEntry| {
         let kib: u32 = entry
             .file_name()
@@ -191,7 +194,7 @@ fn line(path: &str) -> String {
         .to_owned()
 }
 
-fn memory() -> u64 {
+pub(super) fn memory() -> u64 {
     let info = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
     let total = info.lines().find_map(|line| line.strip_prefix("MemTotal:"));
     let kib = total.and_then(|rest| rest.trim().trim_end_matches("kB").trim().parse::<u64>().ok());
@@ -199,7 +202,7 @@ fn memory() -> u64 {
 }
 
 /// Returns the size of the file system that contains the path, which may not exist yet.
-fn disk(path: &Path) -> u64 {
+pub(super) fn disk(path: &Path) -> u64 {
     let existing = path
         .ancestors()
         .find(|path| path.exists())

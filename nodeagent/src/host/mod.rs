@@ -2,5 +2,6 @@
 //!
 //! Upstream: `pkg/kubelet/cadvisor`.
 
+pub mod capacity;
 pub mod facts;
 pub mod machine;

@@ -17,6 +17,7 @@
 //! | `clock`, `skew`, `node_name` | check the clock, the version and the name of a host that joins |
 //! | `client`, `transport`, `servers`, `administration`, `kubeconfig` | API clients: in memory, over TLS, and from a kubeconfig |
 //! | `node`, `annotation`, `node_report` | read and annotate Node objects, and report the problems of a host in them |
+//! | `host_watch`, `shared_address` | notice that the host has changed since the start, or has the address of a server |
 //! | `disk_space` | the limits for the space on a disk, and its trend |
 //! | `manifests` | applies the files in the directory `manifests` of a server |
 //! | `rehearsal` | turns the state in a backup into that of a separate cluster, to rehearse a restore |
@@ -31,6 +32,7 @@ pub mod config;
 pub mod data_dir;
 pub mod disk_space;
 pub mod flag_settings;
+pub mod host_watch;
 pub mod inventory;
 mod invitation;
 pub mod joining;
@@ -45,6 +47,7 @@ pub mod rehearsal;
 pub mod renewal;
 pub mod server_token;
 pub mod servers;
+mod shared_address;
 pub mod skew;
 pub mod succession;
 pub mod tokens;

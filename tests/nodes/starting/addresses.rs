@@ -21,7 +21,7 @@ const CLOUD: &str =
 /// A runtime with a configuration of the network lets its node become Ready.
 const NETWORK: &str = r#"{"cniVersion": "0.3.1", "name": "none", "plugins": [{"type": "loopback"}]}"#;
 
-const RUNTIME: [&str; 4] = [
+pub(super) const RUNTIME: [&str; 4] = [
     "--runtime-endpoint",
     "/run/containerd/containerd.sock",
     "--cni",
@@ -29,7 +29,7 @@ const RUNTIME: [&str; 4] = [
 ];
 
 /// Enters a site with a container runtime.
-fn cloud() -> Result<Option<(Site, Process)>> {
+pub(super) fn cloud() -> Result<Option<(Site, Process)>> {
     let Some(site) = Site::enter()? else {
         return Ok(None);
     };
@@ -55,7 +55,7 @@ fn cloud() -> Result<Option<(Site, Process)>> {
 }
 
 /// Waits until a part of an object of the server `a` has a value.
-async fn shows(site: &Site, path: &str, pointer: &str, wanted: Value) -> Result<()> {
+pub(super) async fn shows(site: &Site, path: &str, pointer: &str, wanted: Value) -> Result<()> {
     let admin = site.admin("a")?;
 
     until(&format!("{path} has {wanted} at {pointer}"), async || {
@@ -68,7 +68,7 @@ async fn shows(site: &Site, path: &str, pointer: &str, wanted: Value) -> Result<
 }
 
 /// Waits until a server reaches the agent of a node.
-async fn reaches(site: &Site, server: &str, node: &str) -> Result<()> {
+pub(super) async fn reaches(site: &Site, server: &str, node: &str) -> Result<()> {
     let admin = site.admin(server)?;
     let path = format!("/api/v1/nodes/{node}/proxy/pods");
 

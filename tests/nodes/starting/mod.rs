@@ -3,6 +3,7 @@
 
 mod addresses;
 mod agent;
+mod changes;
 mod damage;
 mod host;
 mod lost;
