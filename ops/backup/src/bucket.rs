@@ -4,6 +4,9 @@
 //! Objects cannot grow, so an archive is a folder of parts that are named by their offsets. Each part begins with a frame and
 //! is written once: a bucket with versions would keep every copy. An archive that was copied from a directory is one object.
 
+#[cfg(test)]
+pub(crate) mod fake;
+mod ranges;
 mod route;
 
 use std::collections::BTreeMap;
@@ -44,6 +47,9 @@ const STALL_MAX: Duration = Duration::from_secs(120);
 /// The schedule tries again by itself, and a command should report an outage soon.
 const RETRIES_MAX: usize = 3;
 const RETRYING_MAX: Duration = Duration::from_secs(20);
+
+/// The clients, by scheme and bucket.
+static KNOWN: Mutex<BTreeMap<(String, String), &'static Bucket>> = Mutex::new(BTreeMap::new());
 
 /// A client of one bucket. Its runtime lets it work in commands that have none.
 pub(crate) struct Bucket {
@@ -117,8 +123,6 @@ fn failed(error: object_store::Error) -> io::Error {
 impl Bucket {
     /// The bucket of a URL with the name in it; `None` for another path. A client is kept, with its connections and tokens.
     pub(crate) fn of(path: &Path) -> io::Result<Option<(&'static Self, Name)>> {
-        static KNOWN: Mutex<BTreeMap<(String, String), &'static Bucket>> = Mutex::new(BTreeMap::new());
-
         let Some((scheme, bucket, name)) = path.to_str().and_then(split) else {
             return Ok(None);
         };
@@ -154,12 +158,20 @@ impl Bucket {
         })
     }
 
+    /// Makes a store answer for `s3://BUCKET`.
+    #[cfg(test)]
+    pub(crate) fn register(bucket: &str, store: Arc<dyn ObjectStore>) {
+        let client = Box::leak(Box::new(Self::new(store.clone(), store).unwrap()));
+        let key = ("s3".to_owned(), bucket.to_owned());
+        KNOWN.lock().unwrap().insert(key, client);
+    }
+
     /// The names of the objects directly below a prefix, sorted.
     pub(crate) fn names(&self, prefix: &Name) -> io::Result<Vec<String>> {
         Ok(self.sizes(prefix)?.into_keys().collect())
     }
 
-    fn sizes(&self, prefix: &Name) -> io::Result<BTreeMap<String, u64>> {
+    pub(crate) fn sizes(&self, prefix: &Name) -> io::Result<BTreeMap<String, u64>> {
         let listed = self
             .runtime
             .block_on(self.store.list_with_delimiter(Some(prefix)))
@@ -195,14 +207,28 @@ impl Bucket {
 
     /// Reads an object into memory, or the part of a range that it has.
     pub(crate) fn read(&self, name: &Name, range: Option<Range<u64>>) -> io::Result<Bytes> {
-        let reading = async {
-            match range {
-                Some(range) => self.store.get_range(name, range).await,
-                None => self.store.get(name).await?.bytes().await,
-            }
+        let read_whole = || {
+            let reading = async { self.store.get(name).await?.bytes().await };
+            self.runtime.block_on(reading).map_err(failed)
         };
 
-        self.runtime.block_on(reading).map_err(failed)
+        let Some(range) = range else {
+            return read_whole();
+        };
+
+        match self.runtime.block_on(self.store.get_range(name, range.clone())) {
+            // The store refuses ranges or does not say which one it has sent, or the object ends before this one.
+            Err(object_store::Error::Generic { .. }) => {
+                let whole = read_whole()?;
+                let bounded = |offset: u64| offset.min(whole.len() as u64) as usize;
+                Ok(whole.slice(bounded(range.start)..bounded(range.end)))
+            }
+            part => part.map_err(failed),
+        }
+    }
+
+    pub(crate) fn size(&self, name: &Name) -> io::Result<u64> {
+        Ok(self.runtime.block_on(self.store.head(name)).map_err(failed)?.size)
     }
 
     /// Removes only the object with this name. [`Self::remove`] also handles the parts of an archive.
@@ -217,20 +243,9 @@ impl Bucket {
         Ok(self.reader(download.into_stream().map_err(failed).boxed()))
     }
 
-    /// Reads the parts of an archive as one file, or only the last one. It fails where one is missing. Also returns the offset
-    /// at which the reader begins.
-    pub(crate) fn open_parts(&self, prefix: &Name, is_last_only: bool) -> io::Result<(u64, Box<dyn Read>)> {
-        let sizes = self.sizes(prefix)?;
-
-        if sizes.is_empty() {
-            return match self.open(prefix) {
-                Err(error) if error.kind() == io::ErrorKind::NotFound => Ok((0, Box::new(io::empty()))),
-                whole => Ok((0, whole?)),
-            };
-        }
-
-        let ArchiveParts { offsets, gap } = ArchiveParts::of(sizes, is_last_only);
-        let first = offsets.first().copied().unwrap_or(0);
+    /// Reads these parts of an archive as one file.
+    pub(crate) fn read_parts(&self, prefix: &Name, parts: ArchiveParts) -> Box<dyn Read> {
+        let ArchiveParts { offsets, gap } = parts;
         let store = self.store.clone();
         let prefix = prefix.clone();
 
@@ -247,10 +262,7 @@ impl Bucket {
             .map_ok(|pieces| Bytes::from(pieces.concat()))
             .map_err(failed);
 
-        Ok((
-            first,
-            self.reader(parts.chain(futures::stream::iter(gap.map(Err))).boxed()),
-        ))
+        self.reader(parts.chain(futures::stream::iter(gap.map(Err))).boxed())
     }
 
     fn reader(&self, bytes: BoxStream<'static, io::Result<Bytes>>) -> Box<dyn Read> {
@@ -325,7 +337,7 @@ impl Bucket {
                 .shutdown()
         })?;
 
-        Ok(self.runtime.block_on(self.store.head(name)).map_err(failed)?.size)
+        self.size(name)
     }
 
     /// Removes an object, and the parts below its name.

@@ -8,6 +8,8 @@ use object_store::client::{
 };
 use object_store::{ClientConfigKey, ClientOptions};
 
+use super::ranges::RangeCorrector;
+
 /// The variables that the library reads, in upper or lower case.
 const VARIABLES: [&str; 3] = [HTTPS_PROXY, HTTP_PROXY, "ALL_PROXY"];
 
@@ -22,6 +24,12 @@ struct RoutedClients {
 
 impl HttpConnector for BucketConnector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
+        Ok(HttpClient::new(RangeCorrector(Self::routed(options)?)))
+    }
+}
+
+impl BucketConnector {
+    fn routed(options: &ClientOptions) -> object_store::Result<HttpClient> {
         let other = ReqwestConnector::default().connect(options)?;
 
         let is_set = |name: &&str| {

@@ -1,9 +1,7 @@
-//! Downloads from a server on the loopback address that fails in several ways, and archives in a store in memory.
+//! Downloads from a server on the loopback address that fails in several ways.
 
 use std::io::BufRead as _;
 use std::net::{TcpListener, TcpStream};
-
-use object_store::memory::InMemory;
 
 use super::*;
 
@@ -167,57 +165,6 @@ fn a_download_without_progress_ends() {
             .block_on(download.into_stream().try_collect::<Vec<_>>())
             .is_err()
     );
-}
-
-#[test]
-fn each_part_of_an_archive_is_written_once_and_a_missing_one_is_noticed() {
-    let store = Arc::new(InMemory::new());
-    let prefix = Name::from("archive");
-    let bucket: &'static Bucket = Box::leak(Box::new(Bucket::new(store.clone(), store.clone()).unwrap()));
-    let mut tail = ArchiveAppender::new(bucket, prefix.clone(), 0);
-
-    for frame in ["one", "two", "three"] {
-        tail.append(frame.as_bytes()).unwrap();
-    }
-
-    assert_eq!(
-        bucket.sizes(&prefix).unwrap().into_values().collect::<Vec<_>>(),
-        [3, 3, 5]
-    );
-
-    let opened = |is_last_only| {
-        bucket
-            .open_parts(&prefix, is_last_only)
-            .and_then(|(at, file)| Ok((at, read(file)?)))
-    };
-
-    assert_eq!(opened(false).unwrap(), (0, b"onetwothree".to_vec()));
-    assert_eq!(opened(true).unwrap(), (6, b"three".to_vec()));
-    bucket.remove(&prefix.clone().join(&*part_name(3))).unwrap();
-
-    for is_last_only in [false, true] {
-        assert_eq!(
-            opened(is_last_only).unwrap_err().kind(),
-            io::ErrorKind::InvalidData
-        );
-    }
-}
-
-/// Such an archive was taken for an empty one, and a restore silently lost all writes after the snapshot.
-#[test]
-fn an_archive_from_a_directory_is_read_in_a_bucket() {
-    let store = Arc::new(InMemory::new());
-    let bucket = Bucket::new(store.clone(), store).unwrap();
-    bucket.put(&"copied".into(), CONTENT).unwrap();
-
-    for (name, is_last_only, content) in [
-        ("copied", false, CONTENT),
-        ("copied", true, CONTENT),
-        ("new", true, b""),
-    ] {
-        let (offset, file) = bucket.open_parts(&name.into(), is_last_only).unwrap();
-        assert_eq!((offset, read(file).unwrap()), (0, content.to_vec()));
-    }
 }
 
 #[test]
