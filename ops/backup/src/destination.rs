@@ -1,11 +1,23 @@
+//! Checks that a destination can be relied on. All functions block.
+//!
 //! The directory of the schedule must be the one that the server has written to before, and not the empty mount point of its disk.
-//! All functions block.
+//! `probe` tries an object store, `survey` finds lost files, `verification` reads the backups of objects, and `damage` remembers
+//! what has failed.
+
+mod damage;
+mod probe;
+mod survey;
+mod verification;
 
 use std::path::{Path, PathBuf};
 
 use command::disk_identity::GuardedDirectory;
 use command::failure::Failure;
 
+pub use self::damage::{DamageNote, DamageNotes, VerifiedPart};
+pub(crate) use self::probe::probe;
+pub(crate) use self::survey::has_files;
+pub use self::verification::{verify_latest_objects, verify_objects};
 use crate::files::is_url;
 use crate::folder::failed;
 

@@ -13,7 +13,7 @@ use jiff::Timestamp;
 use raft_store::backup::FrozenState;
 use raft_store::{HashForm, Revision, StateHash, Store};
 
-use crate::destination::KnownDirectory;
+use crate::destination::{self, DamageNotes, KnownDirectory};
 use crate::files::{ArchiveSink, is_url};
 use crate::folder::{self, ArchivePosition, Backup, BackupLineage, LoadedState, failed};
 use crate::history::{self, BackupHistory, RunningServer};
@@ -24,6 +24,9 @@ use crate::pruning::{self, BackupRetention};
 pub(crate) const RETRY: Duration = Duration::from_secs(5);
 /// With this many bytes of frames for a new backup, the archive waits for the snapshot.
 const WAITING_BYTES_MAX: usize = 64 << 20;
+/// How often the files of the open backup are looked for in a directory, and in an object store, which charges for it.
+const CHECK_EVERY: Duration = Duration::from_secs(5);
+const CHECK_BUCKET_EVERY: Duration = Duration::from_mins(5);
 /// The length of a printed hash in the form [`HashForm::Sha256`].
 const SHA256_DIGITS: usize = 64;
 
@@ -50,6 +53,12 @@ struct OpenArchive {
     end: ArchivedStateId,
     /// A frame whose upload has failed.
     unsent: Option<(Vec<u8>, ArchivedStateId)>,
+    /// The length of the archive.
+    bytes: u64,
+    /// When its files were last looked for, and the length at that time.
+    checked: Option<(Instant, u64)>,
+    /// Whether the destination has lost a part of this backup, without which no later frame can be restored.
+    is_damaged: bool,
 }
 
 /// A backup whose snapshot is being written, and the frames since.
@@ -114,6 +123,10 @@ impl BackupWriter {
 
         let mut archived = self.append(&present);
 
+        if let Some(open) = &mut self.open {
+            open.check_if_due(&self.directory);
+        }
+
         if let Some(confirmed) = confirmed
             && self.is_backup_due(retention, &present)
             && self.claim_directory()
@@ -162,7 +175,7 @@ impl BackupWriter {
 
         // The clock may have been set back.
         let age = present.time.duration_since(open.backup.time).abs();
-        open.form != present.state.form() || age >= retention.every
+        open.is_damaged || open.form != present.state.form() || age >= retention.every
     }
 
     /// Whether files may be created in the directory. An archive needs no such check, because it fails without its file.
@@ -239,6 +252,9 @@ impl BackupWriter {
             form,
             end: (revision, hash),
             unsent: None,
+            bytes: position.bytes,
+            checked: None,
+            is_damaged: false,
         })
     }
 }
@@ -270,6 +286,32 @@ impl OpenArchive {
         Ok(true)
     }
 
+    fn check_if_due(&mut self, directory: &Path) {
+        let (every, expected_bytes) = match self.checked {
+            // The list of a store may lack its latest objects.
+            Some((_, earlier_bytes)) if is_url(directory) => (CHECK_BUCKET_EVERY, earlier_bytes),
+            _ => (CHECK_EVERY, self.bytes),
+        };
+
+        if self.is_damaged || self.checked.is_some_and(|(at, _)| at.elapsed() < every) {
+            return;
+        }
+
+        // A destination that cannot be read says nothing about its files.
+        let notes = DamageNotes::new(directory, &self.backup.cluster);
+        let has_files = destination::has_files(&self.backup, expected_bytes).unwrap_or(true);
+
+        self.is_damaged = !has_files || notes.has_damaged_objects(&self.backup).unwrap_or(false);
+        self.checked = Some((Instant::now(), self.bytes));
+
+        if self.is_damaged {
+            tracing::warn!(
+                name = self.backup.name,
+                "a file of the last backup is missing or damaged, writing a new backup"
+            );
+        }
+    }
+
     fn send(&mut self) -> Result<(), Failure> {
         if let Some((frame, end)) = &self.unsent {
             self.archive
@@ -277,6 +319,7 @@ impl OpenArchive {
                 .map_err(|error| failed(&self.backup.archive(), &error))?;
 
             self.end = *end;
+            self.bytes += frame.len() as u64;
             self.unsent = None;
         }
 
@@ -357,6 +400,9 @@ impl PendingBackup {
             form: self.form,
             end: self.end,
             unsent: None,
+            bytes: self.frames.len() as u64,
+            checked: Some((Instant::now(), 0)),
+            is_damaged: false,
         })
     }
 }
@@ -378,6 +424,11 @@ fn snapshot(
 ) -> Result<Backup, Failure> {
     let running = RunningServer::of(store);
     let backups = folder::existing(directory, &running.cluster)?;
+
+    if backups.is_empty() {
+        destination::probe(directory)?;
+    }
+
     let lineage = lineage(store, &backups)?;
     let histories = BackupHistory::all(&backups);
 
@@ -561,6 +612,58 @@ mod tests {
         );
 
         std::fs::remove_dir_all(&dir).unwrap();
+    }
+
+    /// The archive used to go on until the next backup was due, although none of its frames could be restored.
+    #[tokio::test]
+    async fn a_new_backup_follows_damage_to_the_open_one() {
+        let store = Store::open(StoreOptions::in_memory(), Env::system())
+            .await
+            .unwrap();
+
+        let never = BackupRetention {
+            every: SignedDuration::MAX,
+            keep: SignedDuration::MAX,
+        };
+
+        let step = |writer: &mut BackupWriter| {
+            let confirmed = LoadedState {
+                state: store.frozen(),
+                time: Timestamp::from_second(store.revision().0 as i64).unwrap(),
+            };
+
+            if let Some(open) = &mut writer.open {
+                open.checked = None;
+            }
+
+            assert!(writer.step(never, Some(confirmed), true).unwrap());
+            writer.backup().unwrap()
+        };
+
+        for damaged in ["nothing", "json", "snapshot", "archive", "verification"] {
+            let dir = tempfile::tempdir().unwrap();
+            let mut writer = BackupWriter::new(store.clone(), dir.path().into(), KnownDirectory::default());
+            step(&mut writer);
+            write(&store).await;
+            let first = step(&mut writer);
+
+            match damaged {
+                "nothing" => {}
+                "verification" => {
+                    let failure = Failure::new(FailureCode::Damaged, "a flipped bit");
+                    let notes = DamageNotes::new(dir.path(), &first.cluster);
+                    notes.record(destination::VerifiedPart::Objects, &first, Some(&failure));
+                }
+                extension => std::fs::write(first.archive().with_extension(extension), "x").unwrap(),
+            }
+
+            let revision = write(&store).await;
+            let last = step(&mut writer);
+            let loaded = last.load(RestoreTarget::Latest).unwrap();
+
+            assert_eq!(last.name == first.name, damaged == "nothing", "{damaged}");
+            assert_eq!(loaded.state.view().revision().0, revision);
+        }
     }
 
     #[tokio::test]

@@ -10,11 +10,13 @@ use std::time::{Duration, Instant};
 
 use command::failure::{Failure, FailureCode};
 use jiff::{SignedDuration, Timestamp};
+use kontiki_backup::destination::{DamageNote, DamageNotes};
 use kontiki_backup::files::is_url;
+use kontiki_backup::folder::cluster_of;
 use kontiki_backup::request::BackupReport;
 use kontiki_backup::schedule::{BackupRunner, BackupSchedule};
 
-use super::advice::{RESTART, ServerSelector, quoted, span};
+use super::advice::{ServerSelector, quoted, span};
 use super::catalog::FindingName;
 use super::finding::HealthFinding;
 
@@ -44,6 +46,8 @@ pub(super) struct BackupLister {
 struct BackupListerState {
     /// The last list, when it was begun, and the backup that was being continued then.
     last: Option<(BackupReport, Instant, Option<String>)>,
+    /// What verifications had noted in the directory of that list.
+    damage: Vec<DamageNote>,
     running: Option<Instant>,
     /// The schedule, and since when this server could follow it.
     followed: Option<(BackupSchedule, Instant)>,
@@ -56,6 +60,8 @@ pub(super) struct BackupListing {
     is_late: bool,
     /// When the backup was made whose archive is being written.
     open: Option<Timestamp>,
+    /// The failed verifications that no good one has followed.
+    damage: Vec<DamageNote>,
 }
 
 impl BackupLister {
@@ -113,6 +119,7 @@ impl BackupLister {
             .is_some_and(|began| !stands_in || began.elapsed() > PATIENCE);
 
         let mut report = state.last.as_ref().map(|last| last.0.clone()).unwrap_or_default();
+        let mut damage = state.damage.clone();
         drop(state);
 
         // An invalid schedule is the failure of the step.
@@ -121,6 +128,7 @@ impl BackupLister {
         if let Some(BackupSchedule { directory, .. }) = &report.schedule
             && report.directory.as_ref() != Some(directory)
         {
+            damage.clear();
             let schedule = report.schedule.clone();
             let directory = Some(directory.clone());
 
@@ -167,6 +175,7 @@ impl BackupLister {
             report,
             is_late,
             open: open.map(|open| open.time),
+            damage,
         }
     }
 
@@ -191,13 +200,26 @@ impl BackupLister {
 
         std::thread::spawn(move || {
             let report = contained(|| BackupReport::of(&listing.backups, &listing.data));
+            let damage = report.directory.as_deref().map(|dir| listing.damage_in(dir));
+
             let mut state = listing.lock();
+
+            // A destination that does not answer says nothing about known damage.
+            if let Ok(damage) = damage.transpose() {
+                state.damage = damage.unwrap_or_default();
+            }
+
             state.last = Some((report, began, continued));
             state.running = None;
             listing.state.1.notify_all();
         });
 
         began
+    }
+
+    fn damage_in(&self, dir: &Path) -> Result<Vec<DamageNote>, Failure> {
+        let cluster = cluster_of(&self.backups.store.view());
+        DamageNotes::new(dir, &cluster).all()
     }
 
     fn lock(&self) -> MutexGuard<'_, BackupListerState> {
@@ -246,15 +268,20 @@ impl BackupListing {
                 ),
             };
 
-            return vec![server.finding(FindingName::BackupFailing, what, fix)];
+            let failing = server.finding(FindingName::BackupFailing, what, fix);
+            return [failing]
+                .into_iter()
+                .chain(self.of_verification(server))
+                .collect();
         }
 
         let Some(schedule) = schedule else {
-            return Vec::new();
+            return self.of_verification(server).into_iter().collect();
         };
 
         let place = schedule.directory.display();
-        let mut found = self.of_images_and_verification(server);
+        let mut found = Vec::from_iter(self.of_images(server));
+        found.extend(self.of_verification(server));
 
         if let Some(failure) = unlisted {
             found.push(server.unchecked("the backups", failure.summary()));
@@ -269,7 +296,7 @@ impl BackupListing {
             server.finding(
                 FindingName::BackupLost,
                 what,
-                format!("let the server write a new one; run {}", server.run(RESTART)),
+                format!("the server writes a new one within minutes; find out what removes files in {place}"),
             )
         }));
 
@@ -295,39 +322,40 @@ impl BackupListing {
         found
     }
 
-    fn of_images_and_verification(&self, server: &ServerSelector) -> Vec<HealthFinding> {
+    fn of_images(&self, server: &ServerSelector) -> Option<HealthFinding> {
+        let failure = self.report.images_failure.as_ref()?;
+        let what = format!("backups of pushed images fail on {server}: {}", failure.summary());
+
+        Some(server.finding(
+            FindingName::BackupFailing,
+            what,
+            format!("correct that on {}", server.0),
+        ))
+    }
+
+    /// A verification of the schedule or of a user has failed, and no later one has passed.
+    fn of_verification(&self, server: &ServerSelector) -> Option<HealthFinding> {
         let BackupReport {
-            images_failure,
+            directory,
             verification,
+            last_verified,
             ..
         } = &self.report;
 
-        let unsaved = images_failure.as_ref().map(|failure| {
-            let what = format!("backups of pushed images fail on {server}: {}", failure.summary());
+        let of_schedule = verification
+            .as_ref()
+            .filter(|own| last_verified.is_none_or(|verified| verified <= own.attempted))
+            .and_then(|own| own.reported_failure());
 
-            server.finding(
-                FindingName::BackupFailing,
-                what,
-                format!("correct that on {}", server.0),
-            )
-        });
+        let noted = self.damage.first().map(|note| note.summary.clone());
+        let summary = noted.or_else(|| of_schedule.map(Failure::summary))?;
+        let command = format!("kontiki backup verify {}", quoted(directory.as_ref()?.display()));
 
-        let damaged = verification.as_ref().and_then(|own| {
-            let what = format!(
-                "the backups of {server} have failed their verification: {}",
-                own.damage()?.summary()
-            );
-
-            let command = format!("kontiki backup verify {}", quoted(own.directory.display()));
-
-            Some(server.finding(
-                FindingName::BackupDamaged,
-                what,
-                format!("see what to do; run {}", server.run(&command)),
-            ))
-        });
-
-        unsaved.into_iter().chain(damaged).collect()
+        Some(server.finding(
+            FindingName::BackupDamaged,
+            format!("the backups of {server} have failed their verification: {summary}"),
+            format!("see what to do; run {}", server.run(&command)),
+        ))
     }
 
     /// Whether the recorded times alone show a delay.
@@ -383,10 +411,10 @@ pub(super) fn recommendation(reports: &[&BackupReport], now: Timestamp) -> Optio
         ..
     } in reports
     {
-        // The schedule verifies its backups itself, and damage has a finding of its own.
+        // The schedule verifies its backups itself, and a failure has a finding of its own.
         let is_verified = verification
             .as_ref()
-            .is_some_and(|own| own.failure.is_none() || own.damage().is_some());
+            .is_some_and(|own| own.failure.is_none() || own.reported_failure().is_some());
 
         let last = last
             .as_ref()
@@ -456,6 +484,7 @@ mod tests {
             report,
             is_late: false,
             open: None,
+            damage: Vec::new(),
         };
 
         let found = listed.findings(
@@ -469,6 +498,39 @@ mod tests {
                 .iter()
                 .any(|one| one.is(FindingName::ServerCheckIncomplete) && one.what.contains("internal error"))
         );
+    }
+
+    #[test]
+    fn any_failed_verification_is_reported_until_a_later_one_passes() {
+        let time = |second| Timestamp::constant(second, 0);
+
+        for (code, last_verified, is_reported) in [
+            (FailureCode::Damaged, None, true),
+            (FailureCode::Other, Some(time(5)), true),
+            (FailureCode::Damaged, Some(time(15)), false),
+            (FailureCode::Unavailable, None, false),
+        ] {
+            let verification = kontiki_backup::schedule::BackupVerification {
+                attempted: time(10),
+                failure: Some(Failure::new(code, "failed")),
+                ..Default::default()
+            };
+
+            let listed = BackupListing {
+                report: BackupReport {
+                    directory: Some("/b".into()),
+                    verification: Some(verification),
+                    last_verified,
+                    ..BackupReport::default()
+                },
+                is_late: false,
+                open: None,
+                damage: Vec::new(),
+            };
+
+            let found = listed.of_verification(&ServerSelector::named("a".into()));
+            assert_eq!(found.is_some(), is_reported, "{code:?}");
+        }
     }
 
     #[test]
@@ -513,6 +575,7 @@ mod tests {
                 report,
                 is_late: false,
                 open: ago(backup),
+                damage: Vec::new(),
             };
 
             let found = listed.findings(
