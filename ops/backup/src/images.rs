@@ -5,11 +5,14 @@
 //! | `blobs/DIGEST/N` | the Nth part of a blob, encrypted |
 //! | `manual/NAME` | the blobs that the manual backup NAME needs |
 //! | `unused/DIGEST.SECOND` | since this time, no image has needed the blob |
+//! | `owners/NAMESPACE/DIGEST` | the blob counts for this namespace |
+//! | `damaged/DIGEST` | a verification has found the blob damaged, so it counts as missing |
 //!
 //! `KEY` identifies the password, so clusters that share a destination never remove or mistake each other's files. Blobs are
 //! compressed and immutable already, so the format of restic would add nothing, and would need a copy of each image on the disk of
 //! a server. All functions block.
 
+mod quota;
 mod retention;
 #[cfg(test)]
 mod tests;
@@ -24,11 +27,12 @@ use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKe
 use aws_lc_rs::{digest, hmac};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use command::failure::{Failure, FailureContext as _};
+use command::failure::{Failure, FailureCode, FailureContext as _};
 use json_tree::Value;
 use raft_store::{Key, StoredObject, View};
 use serde::{Deserialize, Serialize};
 
+pub use self::quota::{BlobOwners, ImageBackupQuota};
 use crate::folder::failed;
 use crate::tree::BackupFolder;
 
@@ -39,6 +43,7 @@ const SEAL_BYTES: u64 = NONCE_LEN as u64 + 16;
 const SYSTEM: &str = "kube-system";
 const BLOBS: &str = "blobs";
 const MANUAL: &str = "manual";
+const DAMAGED: &str = "damaged";
 /// The file of [`ImageRestoreNote`] in the directory of the store.
 const NOTE: &str = "restored-images.json";
 
@@ -53,9 +58,13 @@ pub struct ImageBackups {
     key: ImageKey,
 }
 
-/// The size of each part in a destination, by the digits of its blob's digest and its number.
-#[derive(Default)]
-pub struct StoredBlobs(BTreeMap<String, BTreeMap<u64, u64>>);
+/// The blobs in a destination, by the digits of their digests.
+#[derive(Clone, Default)]
+pub struct StoredBlobs {
+    /// The size of each part, by its number.
+    parts: BTreeMap<String, BTreeMap<u64, u64>>,
+    damaged: BTreeSet<String>,
+}
 
 /// Writes one blob, part by part.
 pub struct BlobWriter {
@@ -182,11 +191,17 @@ impl ImageBackups {
                 && let Ok(number) = number.parse()
             {
                 stored
-                    .0
+                    .parts
                     .entry(digits.to_owned())
                     .or_default()
                     .insert(number, file.bytes);
             }
+        }
+
+        for file in self.explained(self.tree.list(DAMAGED))? {
+            stored
+                .damaged
+                .extend(file.path.rsplit('/').next().map(str::to_owned));
         }
 
         Ok(stored)
@@ -239,10 +254,56 @@ impl ImageBackups {
         self.explained(check_digest(blob, hash))
     }
 
+    /// As [`Self::verify`], and notes damage in the destination, so that the next backup saves the blob again.
+    pub fn verify_and_note(&self, blob: &ImageBlob, stored: &mut StoredBlobs) -> Result<(), Failure> {
+        let verified = self.verify(blob);
+
+        let noted = match &verified {
+            Ok(()) if stored.is_damaged(blob) => {
+                stored.add(blob);
+                self.withdraw_damage(blob)
+            }
+            Err(failure) if failure.code() == FailureCode::Damaged as u8 => {
+                stored.damaged.insert(digits(blob).to_owned());
+                self.explained(self.tree.put(&format!("{DAMAGED}/{}", digits(blob)), b""))
+            }
+            Ok(()) | Err(_) => Ok(()),
+        };
+
+        // The destination may be read-only.
+        if let Err(failure) = noted {
+            tracing::warn!(
+                failure = failure.summary(),
+                "cannot record the result of the verification"
+            );
+        }
+
+        verified
+    }
+
+    /// Removes the note about a damaged blob, which is whole again.
+    pub fn withdraw_damage(&self, blob: &ImageBlob) -> Result<(), Failure> {
+        self.explained(self.tree.remove(&format!("{DAMAGED}/{}", digits(blob))))
+    }
+
     /// Keeps blobs for as long as the manual backup with this name exists.
     pub fn pin(&self, backup: &str, blobs: &BTreeSet<ImageBlob>) -> Result<(), Failure> {
         let text = serde_json::to_vec(blobs).expect("texts and numbers");
         self.explained(self.tree.put(&format!("{MANUAL}/{backup}"), &text))
+    }
+
+    fn remove_blob(&self, name: &str, stored: &mut StoredBlobs) -> io::Result<()> {
+        let parts = stored.parts.remove(name).unwrap_or_default();
+
+        for number in parts.into_keys().rev() {
+            self.tree.remove(&format!("{BLOBS}/{name}/{number}"))?;
+        }
+
+        if stored.damaged.remove(name) {
+            self.tree.remove(&format!("{DAMAGED}/{name}"))?;
+        }
+
+        BackupFolder(self.tree.0.join(BLOBS).join(name)).remove_empty()
     }
 
     fn pinned(&self, backup: &str) -> io::Result<BTreeSet<ImageBlob>> {
@@ -284,28 +345,34 @@ impl ImageRestoreNote {
 impl StoredBlobs {
     /// Whether the destination has no blob.
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.parts.is_empty()
     }
 
-    /// Whether each part of a blob exists with its length.
+    /// Whether each part of a blob exists with its length, and no verification has found it damaged.
     pub fn has(&self, blob: &ImageBlob) -> bool {
         let is_whole = |found: &BTreeMap<u64, u64>| {
             (0..parts(blob))
                 .all(|number| found.get(&number) == Some(&(part_bytes(blob, number) + SEAL_BYTES)))
         };
 
-        self.0.get(digits(blob)).is_some_and(is_whole)
-    }
-
-    /// Whether all blobs of an image exist.
-    pub fn has_image(&self, record: &PushedImageRecord) -> bool {
-        record.blobs.iter().all(|blob| self.has(blob))
+        self.parts.get(digits(blob)).is_some_and(is_whole) && !self.is_damaged(blob)
     }
 
     /// Notes a blob that was written after the list.
     pub fn add(&mut self, blob: &ImageBlob) {
         let all = (0..parts(blob)).map(|number| (number, part_bytes(blob, number) + SEAL_BYTES));
-        self.0.insert(digits(blob).to_owned(), all.collect());
+        self.parts.insert(digits(blob).to_owned(), all.collect());
+        self.damaged.remove(digits(blob));
+    }
+
+    /// Whether a verification has found a blob damaged.
+    pub fn is_damaged(&self, blob: &ImageBlob) -> bool {
+        self.damaged.contains(digits(blob))
+    }
+
+    /// Whether all blobs of an image exist.
+    pub fn has_image(&self, record: &PushedImageRecord) -> bool {
+        record.blobs.iter().all(|blob| self.has(blob))
     }
 }
 

@@ -13,7 +13,7 @@ use jiff::Timestamp;
 use kontiki_backup::destination::KnownDirectory;
 use kontiki_backup::files::is_url;
 use kontiki_backup::folder;
-use kontiki_backup::images::{self, ImageBackups, ImageKey, StoredBlobs};
+use kontiki_backup::images::{self, BlobOwners, ImageBackupQuota, ImageBackups, ImageKey, StoredBlobs};
 use kontiki_backup::schedule::{BackupRunner, BackupSchedule, SavedImages};
 use kontiki_volumes::backups::RepositoryPassword;
 use tokio::time::Instant;
@@ -24,6 +24,8 @@ use crate::records::{ImageRecordCache, StoredImageRecord};
 
 /// The time until an image is tried again whose nodes or destination have failed.
 const RETRY: Duration = Duration::from_secs(30);
+/// The destination is listed with each backup of the objects, and at least this often, so that lost blobs are saved again.
+const LISTED_AGE_MAX: Duration = Duration::from_hours(1);
 
 /// What this server knows about the destination of one schedule.
 struct ImageBackupTask<'a> {
@@ -32,9 +34,12 @@ struct ImageBackupTask<'a> {
     backups: ImageBackups,
     /// `None` if the credentials allow only writes. The records then say what is saved.
     stored: Option<StoredBlobs>,
+    /// `None` until an image needs them.
+    owners: Option<BlobOwners>,
     /// The digests of the images whose blobs have no note that they are unused.
     marked: BTreeSet<String>,
     next_sweep: Instant,
+    next_listing: Instant,
 }
 
 /// Why an image was not saved.
@@ -56,7 +61,7 @@ pub(crate) async fn follow(cluster: &ClusterAccess, reports: &BackupRunner) {
         let pause = match &result {
             Ok(true) => task
                 .as_ref()
-                .map(|task| task.next_sweep.saturating_duration_since(Instant::now())),
+                .map(|task| task.next_work().saturating_duration_since(Instant::now())),
             Ok(false) | Err(_) => Some(RETRY),
         };
 
@@ -168,7 +173,19 @@ async fn step<'a>(
         }
     }
 
+    if working.next_listing <= Instant::now() {
+        working.next_listing = Instant::now() + listed_age_max(&working.schedule);
+
+        if !live.is_empty() {
+            working.stored = list(&working.backups).await?;
+        }
+    }
+
     working.save_all(&live).await
+}
+
+fn listed_age_max(schedule: &BackupSchedule) -> Duration {
+    schedule.every.unsigned_abs().min(LISTED_AGE_MAX)
 }
 
 impl<'a> ImageBackupTask<'a> {
@@ -180,15 +197,22 @@ impl<'a> ImageBackupTask<'a> {
         let backups = ImageBackups::new(&schedule.directory, key);
         let stored = list(&backups).await?;
         let next_sweep = Instant::now() + schedule.first_sweep_after();
+        let next_listing = Instant::now() + listed_age_max(&schedule);
 
         Ok(Self {
             cluster,
             schedule,
             backups,
             stored,
+            owners: None,
             marked: BTreeSet::new(),
             next_sweep,
+            next_listing,
         })
+    }
+
+    fn next_work(&self) -> Instant {
+        self.next_sweep.min(self.next_listing)
     }
 
     async fn save_all(&mut self, live: &[&StoredImageRecord]) -> Result<bool, Failure> {
@@ -197,6 +221,8 @@ impl<'a> ImageBackupTask<'a> {
 
         for one in live {
             let is_noted = one.record.backup.as_ref() == Some(&directory);
+
+            self.admit(&one.record, live).await?;
 
             match self.save(&one.record, is_noted).await {
                 Ok(()) if is_noted || self.cluster.store.term().is_none() => {}
@@ -210,6 +236,65 @@ impl<'a> ImageBackupTask<'a> {
         }
 
         Ok(is_complete)
+    }
+
+    /// Counts an image for its namespace, which may lose earlier ones for it. Credentials that allow only writes remove nothing.
+    async fn admit(
+        &mut self,
+        record: &PushedImageRecord,
+        live: &[&StoredImageRecord],
+    ) -> Result<(), Failure> {
+        let Some(stored) = &self.stored else {
+            return Ok(());
+        };
+
+        let is_counted = self
+            .owners
+            .as_ref()
+            .is_some_and(|owners| owners.has_image(record));
+
+        if is_counted {
+            return Ok(());
+        }
+
+        let mut stored = stored.clone();
+        let owners = self.owners.take();
+        let backups = self.backups.clone();
+        let admitted = record.clone();
+        let present: Vec<_> = live.iter().map(|one| one.record.clone()).collect();
+        let pushed_bytes_max = self.cluster.state().bytes_max();
+
+        let admitting = blocking(move || {
+            let mut owners = match owners {
+                Some(owners) => owners,
+                None => backups.owners()?,
+            };
+
+            let quota = ImageBackupQuota {
+                pushed_bytes_max,
+                present: &present,
+            };
+
+            let displaced = backups.admit(&admitted, &quota, &mut owners, &mut stored)?;
+            Ok((owners, stored, displaced))
+        });
+
+        // After a failure, some blobs of the last list may be gone.
+        let (owners, stored, displaced) = admitting
+            .await
+            .inspect_err(|_| self.next_listing = Instant::now())?;
+        self.owners = Some(owners);
+        self.stored = Some(stored);
+
+        if displaced > 0 {
+            tracing::info!(
+                image = record.label(),
+                blobs = displaced,
+                "removed earlier images of a namespace from the backups, to make room for a new one"
+            );
+        }
+
+        Ok(())
     }
 
     async fn save(&mut self, record: &PushedImageRecord, is_noted: bool) -> Result<(), SaveImageError> {
@@ -237,6 +322,7 @@ impl<'a> ImageBackupTask<'a> {
     /// Also notices blobs that were removed from the destination, which the next step saves again.
     async fn sweep(&mut self, known: &ImageRecordCache) -> Result<(), Failure> {
         self.stored = list(&self.backups).await?;
+        self.owners = None;
 
         if self.stored.as_ref().is_none_or(StoredBlobs::is_empty) {
             return Ok(());
@@ -318,6 +404,16 @@ async fn save(
         }
 
         result?;
+
+        if stored.is_damaged(blob) {
+            let backups = backups.clone();
+            let blob = blob.clone();
+
+            blocking(move || backups.withdraw_damage(&blob))
+                .await
+                .map_err(SaveImageError::Destination)?;
+        }
+
         stored.add(blob);
     }
 

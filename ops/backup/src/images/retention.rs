@@ -10,9 +10,8 @@ use api_objects::images::ImageBlob;
 use command::failure::Failure;
 use jiff::{SignedDuration, Timestamp};
 
-use super::{BLOBS, ImageBackups, MANUAL, StoredBlobs, digits};
+use super::{ImageBackups, MANUAL, StoredBlobs, digits};
 use crate::folder::Backup;
-use crate::tree::BackupFolder;
 
 const UNUSED: &str = "unused";
 
@@ -43,7 +42,7 @@ impl ImageBackups {
             let mut notes = self.notes()?;
 
             for name in stored
-                .0
+                .parts
                 .keys()
                 .filter(|name| !needed.contains(*name))
                 .cloned()
@@ -60,18 +59,12 @@ impl ImageBackups {
                     .iter()
                     .all(|second| horizon.is_some_and(|horizon| *second < horizon.as_second()))
                 {
-                    let mut numbers = stored
-                        .0
-                        .remove(&name)
-                        .into_iter()
-                        .flat_map(BTreeMap::into_keys)
-                        .rev();
-
-                    numbers.try_for_each(|number| self.tree.remove(&format!("{BLOBS}/{name}/{number}")))?;
-                    BackupFolder(self.tree.0.join(BLOBS).join(&name)).remove_empty()?;
+                    self.remove_blob(&name, &mut stored)?;
                     notes.insert(name, since);
                 }
             }
+
+            self.forget_owners(&stored, &needed)?;
 
             // These blobs are gone, or are used again.
             let mut outdated = notes

@@ -166,3 +166,68 @@ fn a_blob_stays_while_any_backup_of_the_objects_may_name_it() {
     assert_eq!(left("a", Some(170), false, 190), "a");
     assert!(backups.tree.list("unused").unwrap().is_empty());
 }
+
+#[test]
+fn a_damaged_blob_counts_as_missing_until_it_is_whole_again() {
+    let dir = tempfile::tempdir().unwrap();
+    let backups = ImageBackups::new(dir.path(), ImageKey::derive("password"));
+    let layer = blob(b"layer");
+    save(&backups, &layer, b"layer").unwrap();
+
+    let mut sealed = backups.tree.read(&path(&layer, 0), None).unwrap().to_vec();
+    sealed[20] ^= 1;
+    backups.tree.put(&path(&layer, 0), &sealed).unwrap();
+    let mut stored = backups.stored().unwrap();
+
+    assert!(backups.verify_and_note(&layer, &mut stored).is_err());
+    assert!(!backups.stored().unwrap().has(&layer));
+
+    save(&backups, &layer, b"layer").unwrap();
+    backups.verify_and_note(&layer, &mut stored).unwrap();
+    assert!(backups.stored().unwrap().has(&layer));
+}
+
+/// Each push of one tag stayed for the kept time, so one namespace could fill the destination.
+#[test]
+fn a_namespace_displaces_only_its_own_earlier_images() {
+    const LAYER_BYTES: usize = 20_000;
+    let dir = tempfile::tempdir().unwrap();
+    let backups = ImageBackups::new(dir.path(), ImageKey::derive("password"));
+    let layer = |letter: char| blob(&[letter as u8; LAYER_BYTES]);
+    let mut owners = backups.owners().unwrap();
+    let mut stored = backups.stored().unwrap();
+    let mut present = BTreeMap::new();
+    backups.pin("manual", &[layer('d')].into()).unwrap();
+
+    // Each namespace has one tag, and room for three layers.
+    for (namespace, letter, expected) in [
+        ("other", 'a', "a"),
+        ("other", 'b', "ab"),
+        ("tenant", 'a', "ab"),
+        ("tenant", 'c', "abc"),
+        ("tenant", 'd', "abcd"),
+        ("tenant", 'e', "abcde"),
+        ("tenant", 'f', "abdef"),
+        ("tenant", 'g', "abdefg"),
+        ("tenant", 'h', "abdfgh"),
+    ] {
+        let mut record = PushedImageRecord::default();
+        record.image.namespace = namespace.to_owned();
+        record.blobs = vec![layer(letter)];
+        present.insert(namespace, record.clone());
+
+        let quota = ImageBackupQuota {
+            pushed_bytes_max: LAYER_BYTES as u64 + 1000,
+            present: &present.values().cloned().collect::<Vec<_>>(),
+        };
+
+        backups.admit(&record, &quota, &mut owners, &mut stored).unwrap();
+        save(&backups, &layer(letter), &[letter as u8; LAYER_BYTES]).unwrap();
+        stored.add(&layer(letter));
+
+        let listed = backups.stored().unwrap();
+        let left: String = ('a'..='h').filter(|letter| listed.has(&layer(*letter))).collect();
+        assert_eq!(left, expected, "{namespace} {letter}");
+        assert!(backups.owners().unwrap().has_image(&record));
+    }
+}
