@@ -2,6 +2,9 @@
 //!
 //! Its *anchor* is its own last backup that is older than the kept time. From there on, its own backups have every state. So it
 //! removes only what ends before the anchor: its own backups, those of removed servers, and those of earlier histories.
+//!
+//! The date of a host can jump, so the age of a backup is the sum of the steps from each backup to the next. A step that is longer
+//! than the interval, or negative, is an outage or a jump, and does not count with its length.
 
 use command::failure::Failure;
 use jiff::{SignedDuration, Timestamp};
@@ -9,6 +12,9 @@ use jiff::{SignedDuration, Timestamp};
 use crate::folder::Backup;
 use crate::history::{BackupHistory, ReadPosition};
 use crate::moment::RestoreTarget;
+
+/// A backup may begin this late, or by a tenth of the interval, without an outage.
+const DELAY_MIN: SignedDuration = SignedDuration::from_secs(5);
 
 #[derive(Clone, Copy)]
 pub(crate) struct BackupRetention {
@@ -25,24 +31,58 @@ pub(crate) struct ServerBackups<'h, 'a> {
     pub(crate) servers: &'h [String],
 }
 
+impl BackupRetention {
+    /// The index of the last backup that is older than the kept time. `times` are those of one server's scheduled backups, in
+    /// the order in which it wrote them.
+    pub(crate) fn anchor(self, times: &[Timestamp], now: Timestamp) -> Option<usize> {
+        let step_max = self.every.saturating_add((self.every / 10).max(DELAY_MIN));
+        let mut measured = SignedDuration::ZERO;
+        let mut later = now;
+
+        // A host that is often off has only long steps, so these count as one interval each. One of them may be a jump ahead, and
+        // so may another one for each jump back.
+        let mut outages: i32 = -1;
+
+        for (index, time) in times.iter().enumerate().rev() {
+            match later.duration_since(*time) {
+                step if step.is_negative() => outages -= 1,
+                step if step > step_max => outages += 1,
+                step => measured = measured.saturating_add(step),
+            }
+
+            if measured.saturating_add(self.every.saturating_mul(outages.max(0))) > self.keep {
+                return Some(index);
+            }
+
+            later = *time;
+        }
+
+        None
+    }
+}
+
 impl<'a> ServerBackups<'_, 'a> {
     /// The backups to remove before the next one is written.
     pub(crate) fn expired(
         &self,
-        BackupRetention { every, keep }: BackupRetention,
+        retention: BackupRetention,
         now: Timestamp,
         read: ReadPosition<'_>,
     ) -> Result<Vec<&'a Backup>, Failure> {
+        let BackupRetention { every, keep } = retention;
         let own = self.own.scheduled_by(self.server);
+        let times: Vec<_> = own.iter().map(|backup| backup.time).collect();
         let is_old = |time| now.duration_since(time) > keep;
 
-        // A clock that jumps ahead makes every backup seem old, so the number that the kept time needs stays in any case.
+        // If new backups have been failing, the number that the kept time needs stays in any case.
         let needed = usize::try_from(keep.as_secs() / every.as_secs()).unwrap_or(usize::MAX);
-        let candidates = &own[..(own.len() + 1).saturating_sub(needed.max(1))];
 
-        let Some(anchor) = candidates.iter().rposition(|backup| is_old(backup.time)) else {
+        let (Some(anchor), Some(anchor_max)) = (retention.anchor(&times, now), own.len().checked_sub(needed))
+        else {
             return Ok(Vec::new());
         };
+
+        let anchor = anchor.min(anchor_max);
 
         let mut expired = own[..anchor].to_vec();
         let position = own[anchor].revision;
@@ -142,12 +182,42 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_jumps_ahead_removes_no_more_than_usual() {
+    fn a_clock_that_jumps_ahead_removes_nothing() {
         let own = own_backups();
         let own = own.each_ref();
 
-        check(&own, 1_000_000, &[0, 1]);
+        check(&own, 1_000_000, &[]);
         check(&own[..1], 1_000_000, &[]);
+    }
+
+    #[test]
+    fn only_time_that_has_passed_makes_a_backup_old() {
+        const YEAR: i64 = 365 * 86_400;
+
+        let retention = BackupRetention {
+            every: SignedDuration::from_secs(10),
+            keep: SignedDuration::from_secs(20),
+        };
+
+        for (case, seconds, now, anchor) in [
+            ("no jump", &[0, 10, 20, 30][..], 35, Some(1)),
+            ("just after a jump", &[0, 10, 20], YEAR, None),
+            ("later", &[0, 10, 20, YEAR, YEAR + 10], YEAR + 15, Some(1)),
+            ("a start with an early date", &[0, 10, -YEAR, 12], 22, None),
+            ("two such starts", &[0, -YEAR, 2, -YEAR, 4], 14, None),
+            ("a late date was corrected", &[YEAR, 0, 10, 20], 25, Some(1)),
+            ("the host is often off", &[0, 100, 200, 300, 400], 500, Some(1)),
+        ] {
+            let times: Vec<_> = seconds
+                .iter()
+                .map(|second| Timestamp::constant(*second, 0))
+                .collect();
+            assert_eq!(
+                retention.anchor(&times, Timestamp::constant(now, 0)),
+                anchor,
+                "{case}"
+            );
+        }
     }
 
     #[test]

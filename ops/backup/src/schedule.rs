@@ -163,6 +163,21 @@ impl BackupSchedule {
         })
     }
 
+    /// The date before which the data of volumes has expired; `None` if the kept time has not passed yet. `times` are those of one
+    /// server's scheduled backups, in the order in which it wrote them.
+    ///
+    /// What was saved while the date was too early seems old. The backups of that time have such dates too, and the earliest one
+    /// counts.
+    pub fn horizon(&self, times: &[Timestamp], now: Timestamp) -> Option<Timestamp> {
+        let retention = BackupRetention {
+            every: self.every,
+            keep: self.keep,
+        };
+
+        let kept = &times[retention.anchor(times, now)?..];
+        kept.iter().copied().chain(now.checked_sub(self.keep).ok()).min()
+    }
+
     /// The time between two removals of expired data of volumes and images. Each lists all of it, so there are only a few in
     /// the kept time.
     pub fn sweep_every(&self) -> Duration {
@@ -176,6 +191,13 @@ impl BackupSchedule {
 }
 
 impl BackupVerification {
+    /// The failure, unless the server had no backup to verify yet.
+    pub fn reported_failure(&self) -> Option<&Failure> {
+        self.failure
+            .as_ref()
+            .filter(|failure| failure.code() != FailureCode::Unavailable as u8)
+    }
+
     /// The failure, if it means that a restore would lack something.
     pub fn damage(&self) -> Option<&Failure> {
         self.failure

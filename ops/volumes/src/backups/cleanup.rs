@@ -116,12 +116,13 @@ async fn sweep(
     let mut servers = context.servers();
     servers.retain(|server| objects.iter().any(|backup| backup.server == server.id));
 
-    let times = objects
+    let times: Vec<_> = objects
         .iter()
         .filter(|backup| backup.server == own.id)
-        .map(|backup| backup.time);
+        .map(|backup| backup.time)
+        .collect();
 
-    let Some(horizon) = retention::horizon(schedule, times.collect(), Timestamp::now()) else {
+    let Some(horizon) = schedule.horizon(&times, Timestamp::now()) else {
         return Ok(());
     };
 

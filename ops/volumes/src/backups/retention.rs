@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use api_objects::ids::SnapshotId;
 use jiff::{SignedDuration, Timestamp};
-use kontiki_backup::schedule::BackupSchedule;
 
 /// A scheduled backup that the retention may remove.
 #[derive(Clone, Debug)]
@@ -26,22 +25,6 @@ pub(super) enum RepositoryUse {
     Former,
     /// The volume of the repository is deleted.
     Orphaned,
-}
-
-/// The horizon, given the times of this server's scheduled backups of the objects. They show that the kept time has really passed,
-/// which a clock that jumps ahead does not.
-pub(super) fn horizon(
-    schedule: &BackupSchedule,
-    mut objects: Vec<Timestamp>,
-    now: Timestamp,
-) -> Option<Timestamp> {
-    objects.sort();
-
-    let first = objects
-        .len()
-        .saturating_sub(needed(schedule.keep, schedule.every.unsigned_abs()).saturating_add(1));
-
-    Some(now.checked_sub(schedule.keep).ok()?.min(*objects.get(first)?))
 }
 
 /// The ids of the backups to remove.
@@ -76,6 +59,8 @@ fn needed(keep: SignedDuration, interval: Duration) -> usize {
 
 #[cfg(test)]
 mod tests {
+    use kontiki_backup::schedule::BackupSchedule;
+
     use super::*;
 
     const KEEP: SignedDuration = SignedDuration::from_secs(30);
@@ -143,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_jumps_ahead_does_not_move_the_horizon() {
+    fn a_date_that_jumps_does_not_move_the_horizon() {
         let schedule = BackupSchedule {
             directory: "/b".into(),
             every: SignedDuration::from_secs(10),
@@ -152,14 +137,17 @@ mod tests {
         };
 
         let horizon = |objects: &[i64], now| {
-            horizon(&schedule, objects.iter().copied().map(time).collect(), time(now))
-                .map(Timestamp::as_second)
+            let times: Vec<_> = objects.iter().copied().map(time).collect();
+            schedule.horizon(&times, time(now)).map(Timestamp::as_second)
         };
 
         assert_eq!(horizon(&[0, 60, 70, 80, 90, 100], 105), Some(70));
-        assert_eq!(horizon(&[70, 80, 90, 100], 1_000_000), Some(70));
-        assert_eq!(horizon(&[70, 80, 90, 100, 1_000_000], 1_000_000), Some(80));
-        assert_eq!(horizon(&[100], 105), Some(75));
+        assert_eq!(horizon(&[60, 70, 80, 90, 100], 1_000_000), Some(60));
+        assert_eq!(horizon(&[70, 80, 90, 100, 1_000_000], 1_000_000), None);
+        assert_eq!(horizon(&[100], 1_000_000), None);
+
+        // What was saved or deleted while the date was too early has not expired.
+        assert_eq!(horizon(&[60, 70, 80, 90, -9999, 100], 105), Some(-9999));
         assert_eq!(horizon(&[], 105), None);
     }
 }
