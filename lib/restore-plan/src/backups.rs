@@ -41,6 +41,13 @@ pub struct NamedBackup {
     pub manual_until: Timestamp,
 }
 
+impl BackupCandidate {
+    /// Whether a restore of the latest state, or of the named backup, finds data among the backups of a volume.
+    pub fn is_any_eligible(all: &[Self], named: Option<NamedBackup>) -> bool {
+        !eligible(all, None, named).is_empty()
+    }
+}
+
 /// The backups that are not after `at`, and that are a part of the named backup or precede it.
 pub(crate) fn eligible(
     all: &[BackupCandidate],

@@ -7,11 +7,12 @@
 //! | Modules | Responsibility |
 //! |---|---|
 //! | `repository`, `password`, `tags` | the files of the repositories, the Secret that opens them, and what a snapshot says about itself |
+//! | `size` | the room that a restore needs |
 //! | `cache` | the files of a bucket that each backup reads |
 //! | `volume_commands`, `progress`, `status` | back up or restore once, and record the progress and the result in the volume |
 //! | `coverage`, `plan`, `queue`, `schedule` | decide which volumes are backed up, when and by which server, and do so |
 //! | `retention`, `cleanup` | decide which backups have expired, and remove them |
-//! | `verification`, `completeness`, `routine` | check a repository, check that a backup lacks nothing, and do both regularly |
+//! | `verification`, `completeness`, `omissions`, `routine` | check a repository, check that a backup lacks nothing, and do both regularly |
 //! | `metrics` | reports the last backups |
 
 mod cache;
@@ -19,6 +20,7 @@ mod cleanup;
 mod completeness;
 mod coverage;
 mod metrics;
+mod omissions;
 mod password;
 mod plan;
 mod progress;
@@ -27,6 +29,7 @@ mod repository;
 mod retention;
 mod routine;
 mod schedule;
+mod size;
 mod status;
 mod tags;
 mod verification;
@@ -43,6 +46,7 @@ pub use coverage::BackupCoverage;
 pub use metrics::write_metrics;
 pub use password::RepositoryPassword;
 pub use repository::{VolumeBackupDestination, VolumeRepository, destination, is_shared};
+pub use size::BackupSize;
 pub use tags::{described, kind_tag, tag};
 pub use verification::VerifiedRepository;
 pub use volume_commands::{OnProgress, SnapshotLocation, back_up, restore, snapshots};

@@ -4,10 +4,11 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use command::failure::{Failure, FailureCode};
+use command::failure::{Failure, FailureCode, FailureContext as _};
 use command::progress::ProgressReporter;
 use jiff::Timestamp;
 use json_tree::json;
+use kontiki_backup::destination::{DamageNotes, VerifiedPart};
 use kontiki_backup::folder::Backup;
 use kontiki_backup::images;
 use kontiki_backup::request::open;
@@ -191,30 +192,34 @@ impl VolumeRepositories<'_> {
             share: DataSubset::ALL,
         };
 
-        let mut checked = Vec::new();
-        let mut failures = Vec::new();
+        let verified = read_all(&verifier, &repositories, progress).await;
 
-        for repository in &repositories {
-            let label = BuiltInVolume::read(&state, &repository.volume)
-                .map_or(repository.volume.to_string(), |one| one.label());
+        // Without the password, a missing file is not noticed, so a good result withdraws no note.
+        if verified.is_err() || password.is_some() || !needs_password {
+            let notes = DamageNotes::new(dir, &backup.cluster);
+            let backup = backup.clone();
+            let failure = verified.as_ref().err().cloned();
 
-            let step = progress.step(&format!("reading the backups of {label}"));
-
-            match verifier.check(repository).await {
-                Ok(one) => {
-                    step.done(&format!("read the backups of {label}"));
-                    checked.push(one);
-                }
-                Err(failure) => {
-                    step.failed();
-                    failures.push(failure);
-                }
-            }
+            tokio::task::spawn_blocking(move || notes.record(VerifiedPart::Data, &backup, failure.as_ref()))
+                .await
+                .step("cannot record the result of the verification")?;
         }
 
-        failures.into_iter().next().map_or(Ok(()), Err)?;
-        let CompletenessReport { images, unchecked } = verifier.check_complete(&repositories).await?;
-        let mut text = described(&checked);
+        let (checked, report) = verified?;
+
+        let CompletenessReport {
+            images,
+            unchecked,
+            omitted,
+        } = report;
+
+        let mut text = String::new();
+        text.extend(
+            omitted
+                .iter()
+                .map(|claim| format!("\n! a restore has no data for {}", safe(claim))),
+        );
+        text += &described(&checked);
 
         text.extend((images > 0).then(|| {
             format!(
@@ -248,6 +253,39 @@ impl VolumeRepositories<'_> {
             .await
             .ok()?
             .ok()?
+    }
+}
+
+/// Reads every repository, also after a failure, and then looks for what is missing.
+async fn read_all(
+    verifier: &CompletenessCheck<'_>,
+    repositories: &[VolumeRepository],
+    progress: &ProgressReporter,
+) -> Result<(Vec<VerifiedRepository>, CompletenessReport), Failure> {
+    let mut checked = Vec::new();
+    let mut first_failure = None;
+
+    for repository in repositories {
+        let label = BuiltInVolume::read(verifier.state, &repository.volume)
+            .map_or(repository.volume.to_string(), |one| one.label());
+
+        let step = progress.step(&format!("reading the backups of {label}"));
+
+        match verifier.check(repository).await {
+            Ok(one) => {
+                step.done(&format!("read the backups of {label}"));
+                checked.push(one);
+            }
+            Err(failure) => {
+                step.failed();
+                first_failure.get_or_insert(failure);
+            }
+        }
+    }
+
+    match first_failure {
+        Some(failure) => Err(failure),
+        None => Ok((checked, verifier.check_complete(repositories).await?)),
     }
 }
 

@@ -11,10 +11,11 @@ use command::progress::ProgressReporter;
 use jiff::SignedDuration;
 use json_tree::{Value, json};
 use kontiki_backup::folder::Backup;
-use kontiki_backup::request::BackupRequest;
+use kontiki_backup::request::{BackupReport, BackupRequest};
 use kontiki_backup::schedule::SavedImages;
 use kontiki_volumes::backups::{BackupCoverage, RepositoryPassword, VolumeBackupDestination, is_shared};
 
+use super::listing::short_id;
 use super::{CONFIG_MAPS, CommandOutput, PASSWORD_WAIT_MAX};
 use crate::cli::member::{ConnectionFlags, OutputFormat};
 use crate::cli::table::safe;
@@ -216,6 +217,21 @@ pub(super) async fn describe_schedule(
             1 => "warning: a directory on the only server does not protect the volumes of that host against its loss; use a bucket or a network file system",
             _ => "each volume is in the directory of one server, on another host than the volume",
         }.to_owned()));
+    }
+
+    let report: BackupReport = connection.members()?.backups(&BackupRequest::Report).await?;
+
+    if !report.other_clusters.is_empty() {
+        let ids: Vec<_> = report.other_clusters.iter().map(|id| short_id(id)).collect();
+
+        lines.push(format!(
+            "warning: {} also has the backups of another cluster ({}); they stay, and `kontiki restore --keys` reads them with \
+             that cluster's keys",
+            dir.display(),
+            ids.join(", ")
+        ));
+
+        json["otherClusters"] = json!(report.other_clusters);
     }
 
     let BackupCoverage {

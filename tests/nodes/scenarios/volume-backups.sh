@@ -59,6 +59,7 @@ cmp keys renewed
 
 shows '*the data in volumes is not backed up*' ends 0 admin backup schedule "$FOLDER/backups" --volumes-every never
 shows '*4 volumes is not included*add --volumes' ends 0 admin backup create "$FOLDER/objects"
+shows '*a restore has no data for default/first: its interval is never*' ends 0 admin backup verify "$FOLDER/objects"
 test ! -e objects/volumes
 test ! -e backups/volumes
 
@@ -126,6 +127,8 @@ kubectl exec writer -- rm /first/hooks
 kubectl annotate --overwrite pod writer pre.hook.backup.velero.io/{command=false,on-error=Fail} >/dev/null
 PATIENCE=0 shows '*the pre hook of the pod default/writer failed*' ends 1 admin backup create "$FOLDER/small"
 shows 'post' kubectl exec writer -- cat /first/hooks
+PATIENCE=0 shows '*the objects are saved, but not the data*' ends 1 admin backup create "$FOLDER/failed"
+PATIENCE=0 shows '*lacks the data of default/*' ends 10 admin backup verify "$FOLDER/failed"
 
 # A backup ends with its command. A server waits for half a minute until it takes a silent command for dead.
 operations() { kubectl -n kube-system get configmaps -l kontiki.local/volume-operation -o 'jsonpath={.items[*].data.record}'; }
@@ -173,3 +176,13 @@ shows "$(printf '%s\n' "$first" "$third" | sort)" ls backups/volumes
 kinds() { "$KONTIKI" backup list backups --volumes --keys keys | awk 'NR > 1 {print $1, $5}' | sort | xargs; }
 shows 'default/first manual default/third scheduled' kinds
 shows '*the data is whole in 2 backups of 2 volumes' ends 0 "$KONTIKI" backup verify backups --keys keys
+
+# The status reports a failed verification. The next backup uploads what the destination has lost.
+rm -r "backups/volumes/$third/data"
+PATIENCE=0 shows '*data is missing in 1 of 1 backups*' ends 10 "$KONTIKI" backup verify backups --keys keys
+shows '*BackupDamaged*' admin status
+kubectl annotate pvc third kontiki.local/backup-interval- >/dev/null
+admin backup create "$FOLDER/backups" >/dev/null
+shows '*BackupWarning*the destination has lost data*' kubectl events --for pvc/third
+shows '*the data is whole in *' ends 0 "$KONTIKI" backup verify backups --keys keys
+shows '!(*BackupDamaged*)' admin status

@@ -109,10 +109,6 @@ fn exported_keys_survive_a_power_cut() -> Result<()> {
     server.serve(server.with_flags(&LOOPBACK)?)?;
     let access = ApiAccess::read(&server.endpoint.kubeconfig)?;
 
-    // The first start generates this key while the server already answers.
-    let token_key = server.data.join("server/pki/service-account.key");
-    Wait::MINUTE.block_until("the token key exists", || Ok(token_key.exists()))?;
-
     let keys = disk.root().join("keys.json");
     let export = format!(
         "backup export-keys {} --server https://{}",

@@ -9,9 +9,14 @@ use api_objects::volume_backups::CompletedBackup;
 use command::failure::{Failure, FailureCode, FailureContext as _};
 use kontiki_backup::folder::{self, Backup};
 use kontiki_backup::images::{self, ImageBackups, ImageKey};
+use kontiki_backup::reader::BackupReader;
 use kontiki_backup::schedule::BackupSchedule;
+use restore_plan::NamedBackup;
 use volume_data::jobs::DataSubset;
+use volume_data::volume_commands::ResticSnapshot;
 
+use super::coverage;
+use super::omissions::{self, OmissionCause};
 use super::password::RepositoryPassword;
 use super::repository::{VolumeBackupDestination, VolumeRepository, is_shared};
 use super::verification::VerifiedRepository;
@@ -40,6 +45,8 @@ pub struct CompletenessReport {
     pub images: usize,
     /// What is in another place, or in no backup.
     pub unchecked: Vec<String>,
+    /// The claims that a restore would leave without data although nothing is damaged, each with the reason.
+    pub omitted: Vec<String>,
 }
 
 impl VolumeBackupDestination {
@@ -70,6 +77,11 @@ impl CompletenessCheck<'_> {
         };
 
         let Err(refusal) = repository.snapshots(password).await else {
+            // The destination may be read-only.
+            if let Err(unnoted) = repository.note_damaged_files(self.share).await {
+                tracing::warn!(failure = unnoted.summary(), "cannot note the damaged files");
+            }
+
             return Err(failure);
         };
 
@@ -110,24 +122,87 @@ impl CompletenessCheck<'_> {
             of_objects,
         };
 
+        let named = self.named().await?;
         let mut found = CompletenessReport::default();
 
         for volume in BuiltInVolume::all(self.state) {
             let repository = repositories.iter().find(|one| one.volume == volume.name);
 
-            self.check_volume(&volume, repository, &origin, &mut found)
+            // Without the password, the times of the snapshots are unknown.
+            let snapshots = match (repository, self.password) {
+                (None, _) => Some(Vec::new()),
+                (Some(repository), Some(password)) => repository.snapshots(password).await.ok(),
+                (Some(_), None) => None,
+            };
+
+            let snapshots = snapshots.as_deref();
+            self.check_recorded(&volume, repository, snapshots, &origin)
                 .await?;
+
+            if snapshots.is_some_and(|snapshots| !omissions::has_data(snapshots, named)) {
+                self.report_omission(&volume, &origin, &mut found)?;
+            }
         }
 
         self.check_images(&origin, &mut found).await.map(|()| found)
     }
 
-    async fn check_volume(
+    /// What a restore knows about a manual backup that a user names.
+    async fn named(&self) -> Result<Option<NamedBackup>, Failure> {
+        if self.backup.scheduled {
+            return Ok(None);
+        }
+
+        let description = self.dir.join(format!("{}.json", self.backup.name));
+        let reading = tokio::task::spawn_blocking(move || BackupReader::open(&description)?.named());
+
+        reading.await.step("cannot list the backups")?
+    }
+
+    /// A restore would find no data for a volume here. That fails only if the backup was to have it.
+    fn report_omission(
+        &self,
+        volume: &BuiltInVolume,
+        origin: &DestinationMatcher<'_>,
+        found: &mut CompletenessReport,
+    ) -> Result<(), Failure> {
+        let label = volume.label();
+        let setting = coverage::setting(self.state);
+        let claim = volume.bound_claim(self.state);
+        let cause = claim.and_then(|claim| omissions::cause(self.backup, volume, &claim, &setting));
+        let elsewhere = volume.status().last.filter(|last| !origin.has_volume(last));
+
+        match (cause, elsewhere) {
+            (Some(OmissionCause::Failed), _) => {
+                let what = format!("the backup {} lacks the data of {label}", self.backup.name);
+
+                return Err(Failure::new(FailureCode::Damaged, what)
+                    .why("`kontiki backup create` has not saved it, so a restore would leave the claim without data")
+                    .fix("repeat `kontiki backup create`, or use another backup for this claim"));
+            }
+            (_, Some(last)) => found.unchecked.push(format!(
+                "{label}, which server {} has backed up to {}",
+                last.server, last.destination
+            )),
+            (Some(OmissionCause::Excluded), None) => {
+                found.omitted.push(format!("{label}: its interval is never"))
+            }
+            (Some(OmissionCause::NotSaved), None) => {
+                found.omitted.push(format!("{label}: it was not backed up"))
+            }
+            (None, None) => {}
+        }
+
+        Ok(())
+    }
+
+    /// Fails if a snapshot is missing that the description or the volume names.
+    async fn check_recorded(
         &self,
         volume: &BuiltInVolume,
         repository: Option<&VolumeRepository>,
+        snapshots: Option<&[ResticSnapshot]>,
         origin: &DestinationMatcher<'_>,
-        found: &mut CompletenessReport,
     ) -> Result<(), Failure> {
         let label = volume.label();
         let folder = format!("{}/volumes/{}", self.dir.display(), volume.name);
@@ -154,33 +229,11 @@ impl CompletenessCheck<'_> {
             }
         }
 
-        let Some(last) = volume.status().last else {
+        let Some(last) = volume.status().last.filter(|last| origin.has_volume(last)) else {
             return Ok(());
         };
 
-        if !origin.has_volume(&last) {
-            let note = || {
-                format!(
-                    "{label}, which server {} has backed up to {}",
-                    last.server, last.destination
-                )
-            };
-
-            found.unchecked.extend(repository.is_none().then(note));
-            return Ok(());
-        }
-
-        // Without the password, the times of the snapshots are unknown.
-        let is_there = match repository.zip(self.password) {
-            Some((repository, password)) => repository
-                .snapshots(password)
-                .await
-                .ok()
-                .is_none_or(|all| all.iter().any(|one| one.time >= last.time)),
-            None => repository.is_some(),
-        };
-
-        if is_there {
+        if snapshots.is_none_or(|all| all.iter().any(|one| one.time >= last.time)) {
             Ok(())
         } else {
             Err(missing(format!(
@@ -221,9 +274,22 @@ impl CompletenessCheck<'_> {
         let own = backups.clone();
         let mut blobs = BTreeSet::new();
 
-        let stored = tokio::task::spawn_blocking(move || own.stored())
-            .await
-            .step("cannot list the images")??;
+        let all: BTreeSet<_> = records.iter().flat_map(|record| record.blobs.clone()).collect();
+
+        // Known damage counts, whichever share has it, until the blob is whole again.
+        let listing = tokio::task::spawn_blocking(move || {
+            let mut stored = own.stored()?;
+
+            for blob in &all {
+                if stored.is_damaged(blob) {
+                    own.verify_and_note(blob, &mut stored)?;
+                }
+            }
+
+            Ok::<_, Failure>(stored)
+        });
+
+        let mut stored = listing.await.step("cannot list the images")??;
 
         for record in records {
             if stored.has_image(&record) {
@@ -250,15 +316,13 @@ impl CompletenessCheck<'_> {
             }
         }
 
-        for blob in blobs {
-            let backups = backups.clone();
+        let reading = tokio::task::spawn_blocking(move || {
+            blobs
+                .iter()
+                .try_for_each(|blob| backups.verify_and_note(blob, &mut stored))
+        });
 
-            tokio::task::spawn_blocking(move || backups.verify(&blob))
-                .await
-                .step("cannot read an image")??;
-        }
-
-        Ok(())
+        reading.await.step("cannot read an image")?
     }
 }
 

@@ -18,9 +18,10 @@ use kontiki_backup::folder::failed;
 use kontiki_backup::schedule::BackupSchedule;
 use kontiki_backup::tree::{BackupFile, BackupFolder, UNFINISHED, file_system};
 use rustix::fs::StatFs;
+use volume_data::cache::CachedStorage;
 use volume_data::jobs::RepositoryTask;
 use volume_data::server;
-use volume_data::storage::{self, RepositoryStorage};
+use volume_data::storage::RepositoryStorage;
 use volume_data::volume_commands::{ResticSnapshot, VolumeCommandOutcome};
 
 use super::password::RepositoryPassword;
@@ -32,6 +33,8 @@ const FOLDER: &str = "volumes";
 pub(super) const SNAPSHOTS: &str = "snapshots";
 /// The folder of a repository with the note that its volume is deleted. restic ignores it.
 pub(super) const DELETED: &str = "deleted";
+/// The folder of a repository with an empty note for each file that a verification has found damaged, under the path of that file.
+pub(super) const DAMAGED: &str = "damaged";
 /// A file that is unfinished after this time belongs to a process that was killed.
 const WRITE_MAX: SignedDuration = SignedDuration::from_hours(1);
 
@@ -145,26 +148,43 @@ impl VolumeRepository {
         self.with_tree(|tree| tree.list("")).await
     }
 
-    /// Removes the files that killed processes have left unfinished, and initializes the repository if it is new.
-    pub(super) async fn prepare(&self, password: &RepositoryPassword) -> Result<(), Failure> {
-        let storage = self.storage();
+    /// The paths of the files that a verification has found damaged since the last backup.
+    pub(super) async fn suspects(&self) -> Result<Vec<String>, Failure> {
+        let notes = self.with_tree(|tree| tree.list(DAMAGED)).await?;
+        let path = |note: BackupFile| Some(note.path.split_once('/')?.1.to_owned());
 
-        let is_initialized = self.with_tree(move |tree| {
-            remove_unfinished(tree)?;
-            storage::is_initialized(&*storage)
-        });
+        Ok(notes.into_iter().filter_map(path).collect())
+    }
 
-        if !is_initialized.await? {
-            self.execute(
-                password,
-                RepositoryTask::Init {
-                    password: password.text().to_owned(),
-                },
-            )
-            .await?;
+    /// Makes the repository ready for a backup: creates it, or repairs it so that the backup uploads what the destination has lost.
+    /// Returns the warnings about that.
+    pub(super) async fn prepare(
+        &self,
+        password: &RepositoryPassword,
+        cache: Option<Arc<CachedStorage>>,
+    ) -> Result<Vec<String>, Failure> {
+        self.with_tree(remove_unfinished).await?;
+        let suspects = self.suspects().await?;
+
+        // The cache may have a good copy of a damaged file.
+        let storage: Arc<dyn RepositoryStorage> = match cache {
+            Some(cache) if suspects.is_empty() => cache,
+            _ => self.storage_without_reserve(),
+        };
+
+        let task = RepositoryTask::Prepare {
+            password: password.text().to_owned(),
+            suspects: suspects.clone(),
+        };
+
+        let outcome = self.execute_in(storage, password, task).await?;
+
+        for path in suspects {
+            self.with_tree(move |tree| tree.remove(&format!("{DAMAGED}/{path}")))
+                .await?;
         }
 
-        Ok(())
+        Ok(outcome.warnings)
     }
 
     /// The storage that answers the requests of a node. Writes through it leave the reserve of the disk free.
@@ -181,16 +201,28 @@ impl VolumeRepository {
         password: &RepositoryPassword,
         task: RepositoryTask,
     ) -> Result<VolumeCommandOutcome, Failure> {
+        self.execute_in(self.storage_without_reserve(), password, task)
+            .await
+    }
+
+    fn storage_without_reserve(&self) -> Arc<dyn RepositoryStorage> {
+        Arc::new(RepositoryFiles {
+            tree: self.tree.clone(),
+            keeps_reserve: false,
+        })
+    }
+
+    async fn execute_in(
+        &self,
+        files: Arc<dyn RepositoryStorage>,
+        password: &RepositoryPassword,
+        task: RepositoryTask,
+    ) -> Result<VolumeCommandOutcome, Failure> {
         let verb = match task {
-            RepositoryTask::Init { .. } => "create",
+            RepositoryTask::Prepare { .. } => "prepare",
             RepositoryTask::Prune { .. } => "remove backups from",
             RepositoryTask::Snapshots | RepositoryTask::Verify(_) => "read",
         };
-
-        let files = Arc::new(RepositoryFiles {
-            tree: self.tree.clone(),
-            keeps_reserve: false,
-        });
 
         let outcome = server::run(files, &password.key(&self.volume), task, |_| {}).await;
         let what = format!("cannot {verb} {}", self.path().display());
@@ -204,7 +236,7 @@ impl VolumeRepository {
     /// Removes all files. After an interruption, the password still opens the rest, and no backup lacks its data.
     pub(super) async fn remove(&self) -> Result<(), Failure> {
         self.with_tree(|tree| {
-            for folder in [SNAPSHOTS, "index", "data", "locks", UNFINISHED, "keys"] {
+            for folder in [SNAPSHOTS, "index", "data", "locks", DAMAGED, UNFINISHED, "keys"] {
                 tree.list(folder)?
                     .iter()
                     .try_for_each(|file| tree.remove(&file.path))?;

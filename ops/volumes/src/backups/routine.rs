@@ -3,15 +3,16 @@
 //! Each server verifies its own backup of the objects. All of them see the same volumes and images in a bucket, so only the
 //! leader reads those.
 
+use std::path::Path;
 use std::time::Duration;
 
 use command::failure::{Failure, FailureCode, FailureContext as _};
 use jiff::{SignedDuration, Timestamp};
+use kontiki_backup::destination::{DamageNotes, VerifiedPart, verify_objects};
 use kontiki_backup::folder::{self, Backup};
 use kontiki_backup::images;
-use kontiki_backup::moment::RestoreTarget;
 use kontiki_backup::schedule::{BackupRunner, BackupSchedule, BackupVerification, CONFIG_MAP};
-use raft_store::{Interest, Key};
+use raft_store::{Interest, Key, View};
 use volume_data::jobs::DataSubset;
 
 use super::completeness::CompletenessCheck;
@@ -25,6 +26,8 @@ const READ_BYTES_MAX: u64 = 4 << 30;
 const FIRST_AFTER: SignedDuration = SignedDuration::from_hours(1);
 /// The time until a failed verification is repeated. Its finding ends only then.
 const RETRY: SignedDuration = SignedDuration::from_hours(1);
+/// The same if the destination has not answered.
+const OUTAGE_RETRY: SignedDuration = SignedDuration::from_mins(5);
 /// The date may change while a server waits, so it looks again after this time.
 const WAIT_MAX: Duration = Duration::from_hours(1);
 /// The file in the directory of the store, so that a restart neither repeats nor postpones a verification.
@@ -47,6 +50,13 @@ pub(super) async fn run(context: &VolumeOpsContext, backups: &BackupRunner) {
         let mut wait = None;
 
         if let Some((schedule, every)) = schedule.and_then(|one| Some((one.clone(), one.verify_every?))) {
+            // A failure that `kontiki backup verify` has noted ends in the same way as one of this server.
+            let every = if has_noted_damage(context, &schedule.directory).await {
+                every.min(RETRY)
+            } else {
+                every
+            };
+
             let before = last.clone();
             let now = Timestamp::now();
 
@@ -92,10 +102,19 @@ pub(super) async fn run(context: &VolumeOpsContext, backups: &BackupRunner) {
     }
 }
 
+/// A destination that cannot be read has a finding of its own.
+async fn has_noted_damage(context: &VolumeOpsContext, dir: &Path) -> bool {
+    let notes = DamageNotes::new(dir, &folder::cluster_of(&context.store.view()));
+    let listed = tokio::task::spawn_blocking(move || notes.all()).await;
+
+    matches!(listed, Ok(Ok(notes)) if !notes.is_empty())
+}
+
 /// The time until the next attempt. One that seems to be in the future shows that the date was set back.
 fn due_in(last: &BackupVerification, every: SignedDuration, now: Timestamp) -> Duration {
     let pause = match (&last.failure, last.passed) {
-        (Some(_), _) => every.min(RETRY),
+        (Some(_), _) if last.damage().is_some() => every.min(RETRY),
+        (Some(_), _) => every.min(OUTAGE_RETRY),
         (None, None) => every.min(FIRST_AFTER),
         (None, Some(_)) => every,
     };
@@ -161,9 +180,7 @@ async fn verify(
             .find(|backup| backup.name == name)
             .ok_or_else(gone)?;
 
-        backup
-            .load(RestoreTarget::Latest)
-            .map(|loaded| (backup, loaded.state.view().clone()))
+        verify_objects(&dir, &backup).map(|loaded| (backup, loaded.state.view().clone()))
     });
 
     let (backup, view) = loading.await.step("cannot read the backup")??;
@@ -172,6 +189,26 @@ async fn verify(
         return Ok(backup.name);
     }
 
+    let verified = verify_data(context, &backup, view, last).await;
+    let notes = DamageNotes::new(&last.directory, &backup.cluster);
+
+    let recording = tokio::task::spawn_blocking(move || {
+        notes.record(VerifiedPart::Data, &backup, verified.as_ref().err());
+        verified.map(|()| backup.name)
+    });
+
+    recording
+        .await
+        .step("cannot record the result of the verification")?
+}
+
+/// Reads the next share of the volumes and images, given the objects of a backup.
+async fn verify_data(
+    context: &VolumeOpsContext,
+    backup: &Backup,
+    view: View,
+    last: &BackupVerification,
+) -> Result<(), Failure> {
     let state = context.state_of(view);
     let password = RepositoryPassword::in_state(&context.state());
 
@@ -196,7 +233,7 @@ async fn verify(
 
     let verifier = CompletenessCheck {
         dir,
-        backup: &backup,
+        backup,
         state: &state,
         password: password.as_ref(),
         is_own_password: true,
@@ -208,7 +245,7 @@ async fn verify(
     }
 
     verifier.check_complete(&repositories).await?;
-    Ok(backup.name)
+    Ok(())
 }
 
 fn share(bytes: u64, round: u32) -> DataSubset {

@@ -6,6 +6,9 @@ use volume_data::volume_commands::ResticSnapshot;
 
 use crate::inventory::BuiltInVolume;
 
+/// The tag with the capacity of the volume, in bytes.
+pub(super) const SIZE_TAG: &str = "size";
+
 /// The tag of the snapshots of a kind.
 pub fn kind_tag(kind: BackupKind) -> &'static str {
     match kind {
@@ -42,7 +45,7 @@ pub fn described(snapshot: &ResticSnapshot) -> BackupCandidate {
     }
 }
 
-/// The value of the tag `namespace`, `claim`, `node` or `copy`.
+/// The value of the tag `namespace`, `claim`, `node`, `copy` or `size`.
 pub fn tag<'a>(snapshot: &'a ResticSnapshot, name: &str) -> Option<&'a str> {
     snapshot
         .tags
@@ -52,10 +55,13 @@ pub fn tag<'a>(snapshot: &'a ResticSnapshot, name: &str) -> Option<&'a str> {
 
 /// The tags of a new snapshot.
 pub(super) fn tags(volume: &BuiltInVolume, node: &str, kind: BackupKind) -> Vec<String> {
+    let bytes = volume.bytes().to_string();
+
     let named = [
         ("namespace", &*volume.namespace),
         ("claim", &*volume.claim),
         ("node", node),
+        (SIZE_TAG, &*bytes),
     ];
 
     let named = named.into_iter().chain(

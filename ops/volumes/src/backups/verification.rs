@@ -11,7 +11,11 @@ use serde::Serialize;
 use volume_data::jobs::{DataSubset, RepositoryTask};
 
 use super::password::RepositoryPassword;
-use super::repository::{SNAPSHOTS, VolumeRepository};
+use super::repository::{DAMAGED, SNAPSHOTS, VolumeRepository};
+
+const PACKS: &str = "data";
+/// The folders whose files are named by their checksums.
+const FOLDERS: [&str; 4] = ["keys", SNAPSHOTS, "index", PACKS];
 
 /// What a verification has found whole.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -36,28 +40,75 @@ impl VolumeRepository {
         let backups = self.backup_files().await?.len();
 
         let damage = match password {
-            Some(password) => match self
-                .with_tree(|tree| damage(tree, &["keys"], DataSubset::ALL))
-                .await?
-            {
-                None => match self.execute(password, RepositoryTask::Verify(share)).await {
-                    // A destination that does not answer is not damaged.
-                    Err(failure) if failure.code() != FailureCode::Damaged as u8 => return Err(failure),
-                    verified => verified.err().map(|failure| failure.summary()),
-                },
-                of_keys => of_keys,
-            },
-            None => {
-                self.with_tree(move |tree| damage(tree, &["keys", SNAPSHOTS, "index", "data"], share))
-                    .await?
-            }
+            Some(password) => self.damage_with(password, share).await?,
+            None => self.with_tree(move |tree| damage(tree, &FOLDERS, share)).await?,
         };
 
-        match damage {
-            None => Ok(VerifiedRepository { volume: self.volume.clone(), backups, is_decrypted: password.is_some() }),
-            Some(why) => Err(Failure::new(FailureCode::Damaged, format!("the backups of the volume {} are not whole", self.volume))
-                .why(why)
-                .fix(format!("use another copy; later backups may need the same files, so move {} away, and the next backup is a full one", self.path().display()))),
+        let Some(why) = damage else {
+            return Ok(VerifiedRepository {
+                volume: self.volume.clone(),
+                backups,
+                is_decrypted: password.is_some(),
+            });
+        };
+
+        let what = format!("the backups of the volume {} are not whole", self.volume);
+
+        Err(Failure::new(FailureCode::Damaged, what).why(why).fix(format!(
+            "put the file back from another copy, if you have one; then run `kontiki backup create` for this place, which uploads \
+             again what the volume still has; to give up a backup that stays damaged, remove its file in {}",
+            self.path().join(SNAPSHOTS).display()
+        )))
+    }
+
+    /// Notes the files of a share that have a wrong checksum, so that the next backup replaces them. It would not notice those that
+    /// have the right size.
+    pub(super) async fn note_damaged_files(&self, share: DataSubset) -> Result<(), Failure> {
+        if !self.suspects().await?.is_empty() {
+            return Ok(());
+        }
+
+        self.with_tree(move |tree| {
+            for folder in FOLDERS {
+                // Each verification reads all files but the packs.
+                let share = if folder == PACKS { share } else { DataSubset::ALL };
+
+                for path in wrong_files(tree, folder, share)? {
+                    tree.put(&format!("{DAMAGED}/{path}"), b"")?;
+                }
+            }
+
+            Ok(())
+        })
+        .await
+    }
+
+    async fn damage_with(
+        &self,
+        password: &RepositoryPassword,
+        share: DataSubset,
+    ) -> Result<Option<String>, Failure> {
+        let suspects = self.suspects().await?;
+
+        // Known damage counts, whichever share has it.
+        let known = self.with_tree(move |tree| {
+            for path in suspects {
+                if is_wrong(tree, &path)? {
+                    return Ok(Some(wrong_checksum(&path)));
+                }
+            }
+
+            damage(tree, &["keys"], DataSubset::ALL)
+        });
+
+        if let Some(why) = known.await? {
+            return Ok(Some(why));
+        }
+
+        match self.execute(password, RepositoryTask::Verify(share)).await {
+            // A destination that does not answer is not damaged.
+            Err(failure) if failure.code() != FailureCode::Damaged as u8 => Err(failure),
+            verified => Ok(verified.err().map(|failure| failure.summary())),
         }
     }
 }
@@ -65,19 +116,8 @@ impl VolumeRepository {
 /// The first file whose name is not its checksum, or what restic needs to open the backups.
 fn damage(tree: &BackupFolder, folders: &[&str], share: DataSubset) -> io::Result<Option<String>> {
     for folder in folders {
-        for file in tree.list(folder)? {
-            let name = file.path.rsplit('/').next().unwrap_or_default();
-            let is_id = name.len() == 64 && name.bytes().all(|byte| byte.is_ascii_hexdigit());
-
-            let is_due =
-                is_id && u32::from_str_radix(&name[..8], 16).is_ok_and(|id| id % share.of == share.number);
-
-            // A server may have removed it meanwhile.
-            let content = if is_due { read(tree, &file.path)? } else { None };
-
-            if content.is_some_and(|content| hexadecimal(digest(&SHA256, &content).as_ref()) != name) {
-                return Ok(Some(format!("{} has a wrong checksum", file.path)));
-            }
+        if let Some(path) = wrong_files(tree, folder, share)?.first() {
+            return Ok(Some(wrong_checksum(path)));
         }
     }
 
@@ -85,6 +125,39 @@ fn damage(tree: &BackupFolder, folders: &[&str], share: DataSubset) -> io::Resul
         tree.list(SNAPSHOTS)?.is_empty() || read(tree, "config")?.is_some() && !tree.list("keys")?.is_empty();
 
     Ok((!opens).then(|| "the file config or the key is missing".to_owned()))
+}
+
+fn wrong_files(tree: &BackupFolder, folder: &str, share: DataSubset) -> io::Result<Vec<String>> {
+    let mut wrong = Vec::new();
+
+    for file in tree.list(folder)? {
+        if is_in_share(name_of(&file.path), share) && is_wrong(tree, &file.path)? {
+            wrong.push(file.path);
+        }
+    }
+
+    Ok(wrong)
+}
+
+/// As rustic chooses the packs: by the first four bytes of the id, of which the first is the lowest.
+fn is_in_share(name: &str, share: DataSubset) -> bool {
+    let is_id = name.len() == 64 && name.bytes().all(|byte| byte.is_ascii_hexdigit());
+
+    is_id && u32::from_str_radix(&name[..8], 16).is_ok_and(|id| id.swap_bytes() % share.of == share.number)
+}
+
+/// A file that a server has removed meanwhile is not wrong.
+fn is_wrong(tree: &BackupFolder, path: &str) -> io::Result<bool> {
+    let content = read(tree, path)?;
+    Ok(content.is_some_and(|content| hexadecimal(digest(&SHA256, &content).as_ref()) != name_of(path)))
+}
+
+fn name_of(path: &str) -> &str {
+    path.rsplit('/').next().unwrap_or_default()
+}
+
+fn wrong_checksum(path: &str) -> String {
+    format!("{path} has a wrong checksum")
 }
 
 fn read(tree: &BackupFolder, path: &str) -> io::Result<Option<bytes::Bytes>> {
@@ -144,5 +217,8 @@ mod tests {
                 .await
                 .ends_with(&format!("data/2d/{id} has a wrong checksum"))
         );
+
+        repository.note_damaged_files(DataSubset::ALL).await.unwrap();
+        assert_eq!(repository.suspects().await.unwrap(), [format!("data/2d/{id}")]);
     }
 }

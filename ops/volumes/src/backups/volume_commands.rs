@@ -119,6 +119,12 @@ fn back_up_exactly<'a>(
             .take(group.iter().map(|volume| volume.name.clone()).collect())
             .await;
 
+        if let BackupKind::Manual(Some(of_objects)) = kind {
+            let names: Vec<_> = group.iter().map(|volume| volume.name.clone()).collect();
+            let request = move |backup: &mut Backup| backup.requested_volumes.extend(names);
+            amend_description(destination, of_objects, request).await;
+        }
+
         let node = node_of(&context.current().await?, first, group)?;
         context.check_destination(destination).await?;
         let folder = VolumeBackupDestination::new(destination);
@@ -128,7 +134,7 @@ fn back_up_exactly<'a>(
             .map(|volume| folder.repository(&volume.name))
             .collect::<Result<_, _>>()?;
 
-        let password = prepare(context, &repositories).await?;
+        let password = establish_password(context, &repositories).await?;
 
         let source = |volume: &BuiltInVolume| BackupSource {
             place: volume.place.clone(),
@@ -147,7 +153,7 @@ fn back_up_exactly<'a>(
         let command = VolumeCommand::Backup(group.iter().map(source).collect());
 
         let mut outcome = tokio::select! {
-            outcome = append(context, (&node, command), &repositories, progress) => outcome?,
+            outcome = append(context, (&node, command), &repositories, &password, progress) => outcome?,
             failure = deletion(context, group) => return Err(failure),
         };
 
@@ -174,7 +180,13 @@ fn back_up_exactly<'a>(
         }
 
         if let BackupKind::Manual(Some(of_objects)) = kind {
-            add_to_description(destination, of_objects, group, &outcome).await;
+            let names = group.iter().map(|volume| volume.name.clone());
+            let ids = outcome.snapshots.iter().map(|snapshot| snapshot.id.clone());
+            let saved: Vec<_> = names.zip(ids).collect();
+            amend_description(destination, of_objects, move |backup| {
+                backup.volumes.extend(saved)
+            })
+            .await;
         }
 
         if is_on_same_host && kind != BackupKind::Scheduled {
@@ -295,35 +307,29 @@ fn node_of(
     }
 }
 
-/// Creates what is missing of the password and the repositories.
-async fn prepare(
+/// Creates the password, unless the repositories have backups that need an earlier one.
+async fn establish_password(
     context: &VolumeOpsContext,
     repositories: &[VolumeRepository],
 ) -> Result<RepositoryPassword, Failure> {
-    let password = match RepositoryPassword::read(&context.client).await? {
-        Some(password) => password,
-        None => {
-            for repository in repositories {
-                if !repository.backup_files().await?.is_empty() {
-                    return Err(RepositoryPassword::missing());
-                }
-            }
-
-            RepositoryPassword::establish(&context.client).await?
-        }
-    };
-
-    for repository in repositories {
-        repository.prepare(&password).await?;
+    if let Some(password) = RepositoryPassword::read(&context.client).await? {
+        return Ok(password);
     }
 
-    Ok(password)
+    for repository in repositories {
+        if !repository.backup_files().await?.is_empty() {
+            return Err(RepositoryPassword::missing());
+        }
+    }
+
+    RepositoryPassword::establish(&context.client).await
 }
 
 async fn append(
     context: &VolumeOpsContext,
     command: (&str, VolumeCommand),
     repositories: &[VolumeRepository],
+    password: &RepositoryPassword,
     progress: OnProgress<'_>,
 ) -> Result<VolumeCommandOutcome, Failure> {
     let caches: Vec<_> = repositories
@@ -331,13 +337,21 @@ async fn append(
         .map(|repository| cache::of(context, repository))
         .collect();
 
+    let mut warnings = Vec::new();
+
+    for (repository, cache) in repositories.iter().zip(&caches) {
+        warnings.extend(repository.prepare(password, cache.clone()).await?);
+    }
+
     let storage = |(repository, cache): (&VolumeRepository, &Option<Arc<CachedStorage>>)| match cache {
         Some(cache) => cache.clone(),
         None => repository.storage(),
     };
 
     let storages: Vec<Arc<dyn RepositoryStorage>> = repositories.iter().zip(&caches).map(storage).collect();
-    let outcome = serve(context, command, (&storages, RepositoryAccess::Append), progress).await?;
+    let mut outcome = serve(context, command, (&storages, RepositoryAccess::Append), progress).await?;
+    outcome.warnings.append(&mut warnings);
+
     drop(tokio::task::spawn_blocking(move || caches.iter().flatten().for_each(|cache| cache.trim())).await);
     Ok(outcome)
 }
@@ -371,18 +385,15 @@ async fn serve(
         })
 }
 
-/// Lets a verification of the manual backup of that time miss these snapshots, also in a copy of the destination.
-async fn add_to_description(
+/// Lets a verification of the manual backup of that time miss its volumes, also in a copy of the destination.
+async fn amend_description(
     destination: &Path,
     of_objects: Timestamp,
-    group: &[BuiltInVolume],
-    outcome: &VolumeCommandOutcome,
+    change: impl FnOnce(&mut Backup) + Send + 'static,
 ) {
-    let ids = outcome.snapshots.iter().map(|snapshot| snapshot.id.clone());
     let dir = destination.to_owned();
-    let saved: Vec<_> = group.iter().map(|one| one.name.clone()).zip(ids).collect();
     let is_it = move |backup: &Backup| !backup.scheduled && backup.time == of_objects;
-    let amending = move || folder::amend(&dir, is_it, |backup| backup.volumes.extend(saved));
+    let amending = move || folder::amend(&dir, is_it, change);
 
     if let Err(failure) = tokio::task::spawn_blocking(amending)
         .await
