@@ -71,6 +71,7 @@ pub use mvcc::{
     Key, ObjectBytes, Precondition, REFUSED_BY_FENCE, Revision, StateHash, StoredObject, Term, Transaction,
     View, WriteOperation, WriteOrigin,
 };
+pub use proto::peer::ReplicationState;
 pub use replica::{
     AnnounceOutcome, LogPosition, MemberInfo, MemberLevel, MembershipError, MemorySnapshot, NoAnswerError,
     RaftStorage, RaiseLevelError, StoppedMember, backup, check_unused, untrusted,

@@ -27,6 +27,12 @@ pub struct AppendRequest {
     /// a different mark for the same index has a wrong state.
     #[prost(message, optional, tag = "6")]
     pub agreed: ::core::option::Option<StateMark>,
+    /// The last entry that the member has acknowledged to this leader.
+    #[prost(message, optional, tag = "7")]
+    pub acknowledged: ::core::option::Option<super::super::store::v1::LogPosition>,
+    /// In a heartbeat: the newest entry that the leader has sent to any member.
+    #[prost(message, optional, tag = "8")]
+    pub last: ::core::option::Option<super::super::store::v1::LogPosition>,
 }
 /// Summary of a member's state after it applied the log up to an index. Equal logs
 /// produce equal marks.
@@ -54,6 +60,9 @@ pub struct AppendReply {
     /// In the reply to a heartbeat: marks of the follower's own state.
     #[prost(message, repeated, tag = "5")]
     pub marks: ::prost::alloc::vec::Vec<StateMark>,
+    /// The last entry of the follower's log.
+    #[prost(message, optional, tag = "6")]
+    pub last: ::core::option::Option<super::super::store::v1::LogPosition>,
     #[prost(oneof = "append_reply::Reply", tags = "1, 2, 3, 4")]
     pub reply: ::core::option::Option<append_reply::Reply>,
 }
@@ -95,6 +104,12 @@ pub struct VoteReply {
     pub granted: bool,
     #[prost(message, optional, tag = "3")]
     pub last: ::core::option::Option<super::super::store::v1::LogPosition>,
+    /// The last entry that the member knows to be committed.
+    #[prost(message, optional, tag = "4")]
+    pub committed: ::core::option::Option<super::super::store::v1::LogPosition>,
+    /// From a leader: the last entry that the sender has acknowledged to it.
+    #[prost(message, optional, tag = "5")]
+    pub acknowledged: ::core::option::Option<super::super::store::v1::LogPosition>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SnapshotChunk {
@@ -248,6 +263,8 @@ pub struct ReadIndexReply {
     /// Whether the member was started as a witness.
     #[prost(bool, tag = "11")]
     pub is_witness: bool,
+    #[prost(enumeration = "ReplicationState", tag = "12")]
+    pub replication: i32,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ProposeRequest {
@@ -348,6 +365,51 @@ pub mod remove_reply {
         /// The member may have been removed. Names the error.
         #[prost(string, tag = "4")]
         Unknown(::prost::alloc::string::String),
+    }
+}
+/// Whether a member takes part in replication.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum ReplicationState {
+    /// Its version does not send the state.
+    Unspecified = 0,
+    /// It has contact with the leader, and stores its entries.
+    Replicating = 1,
+    /// It has no contact with a leader, or has not caught up since its start.
+    Detached = 2,
+    /// Heartbeats arrive, but entries do not.
+    Stalled = 3,
+    /// It has lost entries that it had acknowledged, and has not caught up yet.
+    RolledBack = 4,
+    /// It and the leader have committed different entries.
+    Forked = 5,
+}
+impl ReplicationState {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "REPLICATION_STATE_UNSPECIFIED",
+            Self::Replicating => "REPLICATION_STATE_REPLICATING",
+            Self::Detached => "REPLICATION_STATE_DETACHED",
+            Self::Stalled => "REPLICATION_STATE_STALLED",
+            Self::RolledBack => "REPLICATION_STATE_ROLLED_BACK",
+            Self::Forked => "REPLICATION_STATE_FORKED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "REPLICATION_STATE_UNSPECIFIED" => Some(Self::Unspecified),
+            "REPLICATION_STATE_REPLICATING" => Some(Self::Replicating),
+            "REPLICATION_STATE_DETACHED" => Some(Self::Detached),
+            "REPLICATION_STATE_STALLED" => Some(Self::Stalled),
+            "REPLICATION_STATE_ROLLED_BACK" => Some(Self::RolledBack),
+            "REPLICATION_STATE_FORKED" => Some(Self::Forked),
+            _ => None,
+        }
     }
 }
 /// Generated client implementations.

@@ -349,6 +349,19 @@ pub struct Vote {
     #[prost(bool, tag = "3")]
     pub committed: bool,
 }
+/// Follows the Vote in its stored record, where older versions ignore it.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct VoteFloor {
+    /// The member votes only in later terms.
+    #[prost(message, optional, tag = "4")]
+    pub vote: ::core::option::Option<Vote>,
+    /// The member votes only for a log that reaches this entry.
+    #[prost(message, optional, tag = "5")]
+    pub position: ::core::option::Option<LogPosition>,
+    /// Whether the member has lost entries that it had acknowledged.
+    #[prost(bool, tag = "6")]
+    pub is_rolled_back: bool,
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Member {
     #[prost(uint64, tag = "1")]

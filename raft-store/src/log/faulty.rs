@@ -45,8 +45,8 @@ impl FaultyDisk {
     }
 
     /// Another disk with the synced data of this one.
-    #[cfg(test)]
-    pub(crate) fn copy(&self) -> Self {
+    #[must_use]
+    pub fn copy(&self) -> Self {
         Self {
             image: Arc::new(Mutex::new(FaultyDiskState {
                 durable: self.image().durable.clone(),

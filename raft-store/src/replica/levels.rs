@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use mvcc::FEATURE_LEVEL_MAX;
 use openraft::rt::WatchReceiver as _;
-use proto::peer as wire;
+use proto::peer::{self as wire, ReplicationState};
 
 use super::member::Member;
 use super::membership::{MemberInfo, MembershipError, infos};
@@ -49,6 +49,8 @@ pub struct MemberLevel {
     pub version: Option<String>,
     /// How far the member's clock is ahead of that of the asking member, less the time of the answer on the network.
     pub skew_ms: Option<i64>,
+    /// Whether the member receives the log; unspecified if it has not answered, or its version does not send it.
+    pub replication: ReplicationState,
 }
 
 /// The reason why the feature level was not raised.
@@ -136,8 +138,11 @@ impl Member {
             let version = reply.map(|reply| reply.version.clone());
             let skew_ms = reply.and_then(|reply| reply.time_ms.checked_signed_diff(self.time_ms()));
 
+            let replication = reply.map(wire::ReadIndexReply::replication).unwrap_or_default();
+
             MemberLevel {
                 member,
+                replication,
                 supported: asked
                     .map(|reply| reply.feature_level)
                     .map_err(|error| NoAnswerError::Request {
@@ -186,6 +191,7 @@ impl Member {
                 time_ms: self.time_ms(),
                 version: env!("CARGO_PKG_VERSION").to_owned(),
                 is_witness: self.peers().is_witness(),
+                replication: self.listed_replication().into(),
                 ..wire::ReadIndexReply::default()
             });
         }

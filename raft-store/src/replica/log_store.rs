@@ -11,9 +11,11 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{OptionalSend, RaftLogReader};
+use prost::Message as _;
 use tokio::sync::oneshot;
 
 use super::convert;
+use super::floor::{OwnKnowledge, VoteFloor};
 use super::tail::LogTail;
 use super::types::{LogId, RaftEntry, TypeConfig, Vote};
 use crate::alarm::PanicAlarm;
@@ -32,6 +34,8 @@ pub(crate) struct LogStore {
 
 struct LogStoreInner {
     tail: Mutex<LogTail>,
+    /// Locked while a change is submitted, so that the last record on disk has all changes.
+    vote_record: Mutex<VoteRecord>,
     writer: LogWriter,
     /// Maximum size of the entries that stay in memory after they were applied.
     held_bytes_max: usize,
@@ -39,10 +43,31 @@ struct LogStoreInner {
     raft_metrics: Arc<RaftMetrics>,
 }
 
+/// The vote and its floor, which are stored as one record.
+#[derive(Default)]
+struct VoteRecord {
+    vote: Option<Vote>,
+    floor: VoteFloor,
+}
+
+impl VoteRecord {
+    /// A member without a vote has heard from no leader, and stores its floor with the first one.
+    fn operations(&self) -> Vec<LogOp> {
+        let Some(vote) = &self.vote else {
+            return Vec::new();
+        };
+
+        let mut bytes = convert::record(&convert::vote(vote)).to_vec();
+        bytes.extend(self.floor.to_stored().encode_to_vec());
+        vec![LogOp::Vote(bytes.into())]
+    }
+}
+
 impl LogStore {
     /// An empty log that is lost when the process ends.
     pub(crate) fn in_memory() -> Self {
         let tail = Mutex::default();
+        let vote_record = Mutex::default();
         let writer = LogWriter::Discard;
         let held_bytes_max = usize::MAX;
         let (is_alone, raft_metrics) = Default::default();
@@ -50,6 +75,7 @@ impl LogStore {
         Self {
             shared: Arc::new(LogStoreInner {
                 tail,
+                vote_record,
                 writer,
                 held_bytes_max,
                 is_alone,
@@ -66,7 +92,14 @@ impl LogStore {
         alarm: PanicAlarm,
         raft_metrics: Arc<RaftMetrics>,
     ) -> io::Result<Self> {
-        let tail = Mutex::new(LogTail::recovered(backend.load()?)?);
+        let tail = LogTail::recovered(backend.load()?)?;
+
+        let vote_record = Mutex::new(VoteRecord {
+            vote: tail.vote,
+            floor: tail.floor,
+        });
+
+        let tail = Mutex::new(tail);
         let is_alone = Arc::<AtomicBool>::default();
 
         let writer = LogWriter::start(
@@ -79,6 +112,7 @@ impl LogStore {
         Ok(Self {
             shared: Arc::new(LogStoreInner {
                 tail,
+                vote_record,
                 writer,
                 held_bytes_max,
                 is_alone,
@@ -116,6 +150,49 @@ impl LogStore {
         self.tail().last()
     }
 
+    /// The last entry that is known to be committed.
+    pub(super) fn committed(&self) -> Option<LogId> {
+        self.tail().committed
+    }
+
+    /// The entry at an index, if it is in memory.
+    pub(super) fn held(&self, index: u64) -> Option<RaftEntry> {
+        let (_, mut entries) = self.tail().range(&(index..=index));
+        entries.pop()
+    }
+
+    /// The term of the stored vote, and the last entry.
+    pub(super) fn knowledge(&self) -> OwnKnowledge {
+        let tail = self.tail();
+
+        OwnKnowledge {
+            term: tail.vote.map_or(0, |vote| vote.leader_id.term),
+            last: tail.last(),
+        }
+    }
+
+    /// The stored floor.
+    pub(super) fn floor(&self) -> VoteFloor {
+        self.vote_record().floor
+    }
+
+    /// Stores a floor, unless the stored one is at least as high.
+    pub(super) async fn save_floor(&self, floor: VoteFloor) -> io::Result<()> {
+        let committing = {
+            let mut record = self.vote_record();
+
+            if !floor.is_above(&record.floor) {
+                return Ok(());
+            }
+
+            record.floor = floor;
+            let operations = record.operations();
+            self.commit(move || operations)
+        };
+
+        committing.await
+    }
+
     /// The last purged entry.
     pub(super) fn purged(&self) -> Option<LogId> {
         self.tail().purged
@@ -138,8 +215,18 @@ impl LogStore {
         self.shared.tail.lock().expect("no panic while the lock is held")
     }
 
-    /// Writes operations and waits until they are durable.
-    async fn commit(&self, build: impl FnOnce() -> Vec<LogOp> + Send + 'static) -> io::Result<()> {
+    fn vote_record(&self) -> MutexGuard<'_, VoteRecord> {
+        self.shared
+            .vote_record
+            .lock()
+            .expect("no panic while the lock is held")
+    }
+
+    /// Submits operations at once. The future waits until they are durable.
+    fn commit(
+        &self,
+        build: impl FnOnce() -> Vec<LogOp> + Send + 'static,
+    ) -> impl Future<Output = io::Result<()>> {
         let (sender, receiver) = oneshot::channel();
 
         let done = Box::new(move |result| {
@@ -149,9 +236,11 @@ impl LogStore {
 
         self.shared.writer.submit(build, None, done);
 
-        receiver
-            .await
-            .unwrap_or_else(|_| Err(io::Error::other("the log has been closed")))
+        async {
+            receiver
+                .await
+                .unwrap_or_else(|_| Err(io::Error::other("the log has been closed")))
+        }
     }
 }
 
@@ -218,8 +307,14 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             "the term only grows"
         );
 
-        let record = convert::record(&convert::vote(vote));
-        self.commit(move || vec![LogOp::Vote(record)]).await?;
+        let committing = {
+            let mut record = self.vote_record();
+            record.vote = Some(*vote);
+            let operations = record.operations();
+            self.commit(move || operations)
+        };
+
+        committing.await?;
         self.tail().vote = Some(*vote);
         Ok(())
     }

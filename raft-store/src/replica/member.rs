@@ -22,11 +22,12 @@ use super::applier::AppliedState;
 use super::arrivals::RequestDeduplicator;
 use super::consistency::ConsistencyCheck;
 use super::convert;
+use super::guard::GuardPhase;
 use super::medium::RaftStorage;
 use super::network::PeerClient;
 use super::runtime::EngineRuntime;
 use super::transport::{BootstrapMode, PeerReply, PeerRequest};
-use super::types::{LogId, Proposal, RaftNode, TypeConfig};
+use super::types::{LogId, Proposal, RaftNode, StoredMembership, TypeConfig};
 use super::witness::role;
 use super::{Applier, LogStore, PeerClientFactory, SnapshotStorage};
 use crate::alarm::PanicAlarm;
@@ -104,6 +105,7 @@ pub(super) struct Member {
     is_sole: AtomicBool,
     /// The time of the last message from the leader.
     heard: Mutex<Option<Instant>>,
+    membership_at_start: Arc<StoredMembership>,
     context: EngineContext,
 }
 
@@ -133,6 +135,7 @@ impl Member {
         }
 
         let log = open_log(backend, &context).await?;
+        peers.guard().load(log.floor());
         let core = context.core.clone();
         let alarm = context.alarm.clone();
         let applier = Applier::new(core, log.clone(), snapshots.clone(), alarm);
@@ -168,15 +171,15 @@ impl Member {
         }
 
         // Read from the engine itself, because its metrics may not contain a membership that was just initialized.
-        let asking = raft.with_raft_state(move |state| {
-            let members = state.membership_state.effective();
-            let listed = members.membership().get_node(&id.0).map(|peer| peer.is_witness);
-            (members.voter_ids().collect(), members.nodes().count(), listed)
-        });
+        let asking = raft.with_raft_state(|state| state.membership_state.effective().clone());
+        let membership_at_start = asking.await.map_err(refused)?;
+        let membership = membership_at_start.membership();
+        let members = membership.nodes().count();
+        let listed = membership.get_node(&id.0).map(|peer| peer.is_witness);
 
-        let (voters, members, listed): (Vec<u64>, usize, Option<bool>) = asking.await.map_err(refused)?;
-        let is_sole = AtomicBool::new(voters == [id.0]);
-        log.set_alone(voters == [id.0] && members == 1);
+        let is_sole = membership.voter_ids().eq([id.0]);
+        log.set_alone(is_sole && members == 1);
+        let is_sole = AtomicBool::new(is_sole);
         let heard = Mutex::default();
         let metrics = raft.metrics();
 
@@ -189,6 +192,7 @@ impl Member {
             peers,
             is_sole,
             heard,
+            membership_at_start,
             context,
         };
 
@@ -295,6 +299,11 @@ impl Member {
         &self.context.consistency
     }
 
+    /// The newest membership that the log had at the start.
+    pub(super) fn membership_at_start(&self) -> &StoredMembership {
+        &self.membership_at_start
+    }
+
     pub(super) fn id(&self) -> MemberId {
         self.id
     }
@@ -314,9 +323,11 @@ impl Member {
             .expect("no panic while the lock is held")
     }
 
-    /// Records that a message from the leader has arrived.
+    /// Records that a message from the leader has arrived. It does not count while the log is below its floor.
     pub(super) fn hear(&self) {
-        *self.heard.lock().expect("no panic while the lock is held") = Some(Instant::now());
+        if self.peers.guard().is_caught_up(self.log.last()) {
+            *self.heard.lock().expect("no panic while the lock is held") = Some(Instant::now());
+        }
     }
 
     /// Keeps the last answers of this leader's quorum as its last contact, which counts until the next leader reports.
@@ -358,8 +369,21 @@ impl Member {
 
     /// Whether this member has had contact with the leader within that time; for the leader, with a quorum.
     pub(super) fn in_contact(&self, within: Duration) -> bool {
+        let guard = self.peers.guard();
+
+        if guard.phase() == GuardPhase::Forked {
+            return false;
+        }
+
         if self.is_sole() {
             return true;
+        }
+
+        // Each API request gets here, so the log is locked only after a rollback.
+        let floor = guard.floor();
+
+        if floor.follows_rollback() && !floor.is_reached(self.log.last()) {
+            return false;
         }
 
         // A new leader was in contact with the last one, or was alone, until it has the first answers of its own quorum.
@@ -644,6 +668,12 @@ impl Member {
             tracing::error!(%error, "failed to stop replication");
         }
 
+        if self.peers.guard().phase() == GuardPhase::Resumed
+            && let Err(error) = self.drop_uncommitted().await
+        {
+            tracing::error!(%error, "failed to remove the uncommitted entries");
+        }
+
         self.log.close().await;
     }
 }
@@ -694,6 +724,8 @@ fn config(is_witness: bool) -> Config {
         enable_pre_vote: Some(true),
         // Each start begins a new term, so that a write that is fenced by the previous term is refused.
         enable_leader_restore: Some(false),
+        // The leader sends the log again to a member that has lost a part of it. Only that member's guard makes this safe.
+        allow_log_reversion: Some(true),
         // Snapshots and purges depend on the size of the log in bytes, which the engine does not know: an entry has
         // between 100 bytes and 17 MiB.
         snapshot_policy: SnapshotPolicy::Never,

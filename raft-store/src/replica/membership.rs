@@ -326,8 +326,8 @@ impl Member {
         }
     }
 
-    /// Checks that the remaining voters are able to commit. A leader that was just elected waits for their first
-    /// answers.
+    /// Checks that the remaining voters are able to commit: they answer, and have what was committed before. A leader that
+    /// was just elected waits for their first answers.
     async fn stays_able(&self, id: MemberId, members: &[MemberInfo]) -> Result<(), MembershipError> {
         let left: Vec<MemberId> = members
             .iter()
@@ -336,6 +336,7 @@ impl Member {
             .collect();
 
         let voters = left.len();
+        let committed = self.log().committed();
         let deadline = Instant::now() + HEARING_MAX;
 
         loop {
@@ -347,7 +348,8 @@ impl Member {
                     .find(|(other, _)| other == *voter)
                     .and_then(|(_, since)| *since);
 
-                **voter == self.id() || since.is_some_and(|since| since < LIVE_MAX)
+                let answers = since.is_some_and(|since| since < LIVE_MAX);
+                **voter == self.id() || (answers && self.matched(**voter) >= committed)
             };
 
             let live = left.iter().filter(is_live).count();
@@ -366,6 +368,13 @@ impl Member {
 
             tokio::time::sleep(RETRY_PAUSE).await;
         }
+    }
+
+    /// The last entry that another member has of this leader's log.
+    fn matched(&self, id: MemberId) -> Option<LogId> {
+        let metrics = self.metrics();
+        let now = metrics.borrow_watched();
+        *now.replication.as_ref()?.get(&id.0)?
     }
 
     /// The other members, each with the time since it last answered. Empty if this member is not the leader.

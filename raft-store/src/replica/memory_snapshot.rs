@@ -20,6 +20,14 @@ struct SnapshotSlot {
 }
 
 impl MemorySnapshot {
+    /// Another storage with the same snapshot.
+    #[must_use]
+    pub fn copy(&self) -> Self {
+        let copy = Self::default();
+        copy.slot().snapshot = self.snapshot();
+        copy
+    }
+
     /// Opens the storage for another store. Earlier ones can still read it.
     pub(crate) fn open(&self) -> Self {
         let mut slot = self.slot();

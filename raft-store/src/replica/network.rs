@@ -3,7 +3,7 @@
 mod appends;
 
 use std::future::Future;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -17,15 +17,20 @@ use openraft::raft::{
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use proto::peer as wire;
+use tokio::time::Instant;
 
 use self::appends::EngineAppendResult;
 use super::address_book::AddressBook;
 use super::consistency::ConsistencyCheck;
 use super::convert;
+use super::floor::{OwnKnowledge, PeerKnowledge, term_of};
+use super::guard::{Candidacy, GuardPhase, RollbackGuard};
 use super::pace::AppendPacer;
+use super::sent::SentLog;
 use super::snapshot::{RaftSnapshot, SnapshotBytes};
+use super::stall::StallDetector;
 use super::transport::{BootstrapMode, PeerConfig, PeerReply, PeerRequest, SnapshotBody, TransportError};
-use super::types::{RaftNode, TypeConfig, Vote};
+use super::types::{LogId, RaftNode, TypeConfig, Vote};
 use crate::member_id::MemberId;
 
 /// How long an append may take. It includes a write to the follower's disk.
@@ -49,6 +54,15 @@ pub(crate) struct PeerClientFactory {
     consistency: Arc<ConsistencyCheck>,
     pace: Arc<AppendPacer>,
     book: Arc<AddressBook>,
+    records: Arc<PeerRecords>,
+}
+
+/// What the clients of one engine, and its answers to other members, learn together.
+#[derive(Default)]
+struct PeerRecords {
+    guard: RollbackGuard,
+    sent: Mutex<SentLog>,
+    stall: Mutex<StallDetector>,
 }
 
 /// The client for one member.
@@ -60,12 +74,38 @@ pub(crate) struct PeerClient {
     peering: Option<Arc<PeerConfig>>,
     consistency: Arc<ConsistencyCheck>,
     pace: Arc<AppendPacer>,
+    records: Arc<PeerRecords>,
     /// Has the present address of the member; `None` for a client that calls only `address`.
     book: Option<Arc<AddressBook>>,
     /// The engine sends no heartbeat while one is unanswered, so a lost one must not be awaited as long as an append.
     is_for_heartbeats: bool,
     /// Whether the engine knows the member as a witness.
     is_witness: bool,
+}
+
+impl PeerRecords {
+    fn sent(&self) -> MutexGuard<'_, SentLog> {
+        self.sent.lock().expect("no panic while the lock is held")
+    }
+
+    fn stall(&self) -> MutexGuard<'_, StallDetector> {
+        self.stall.lock().expect("no panic while the lock is held")
+    }
+
+    fn found_resumed(&self, forgotten: LogId) {
+        let own = OwnKnowledge {
+            term: term_of(forgotten),
+            last: None,
+        };
+
+        let peer = PeerKnowledge {
+            acknowledged: Some(forgotten),
+            ..PeerKnowledge::default()
+        };
+
+        self.guard.raise(own, peer);
+        self.guard.enter(GuardPhase::Resumed);
+    }
 }
 
 impl PeerClientFactory {
@@ -80,7 +120,25 @@ impl PeerClientFactory {
             consistency,
             pace: Arc::default(),
             book: Arc::default(),
+            records: Arc::default(),
         }
+    }
+
+    pub(super) fn guard(&self) -> &RollbackGuard {
+        &self.records.guard
+    }
+
+    pub(super) fn sent(&self) -> MutexGuard<'_, SentLog> {
+        self.records.sent()
+    }
+
+    pub(super) fn stall(&self) -> MutexGuard<'_, StallDetector> {
+        self.records.stall()
+    }
+
+    /// Ends the engine of a leader that does not remember one of its entries.
+    pub(super) fn found_resumed(&self, forgotten: LogId) {
+        self.records.found_resumed(forgotten);
     }
 
     pub(super) fn book(&self) -> &AddressBook {
@@ -115,6 +173,7 @@ impl PeerClientFactory {
             consistency,
             pace,
             book,
+            records,
         } = self.clone();
 
         let address = address.to_owned();
@@ -128,6 +187,7 @@ impl PeerClientFactory {
             consistency,
             pace,
             book,
+            records,
             is_for_heartbeats: false,
             is_witness: false,
         }
@@ -201,6 +261,28 @@ impl PeerClient {
         request: impl FnOnce(wire::VoteRequest) -> PeerRequest,
         option: &RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
+        match self
+            .records
+            .guard
+            .judge(rpc.vote.leader_id.term, rpc.last_log_id)
+            .await
+        {
+            Candidacy::Allowed => {}
+            // The engine takes over the term, and tries again in the next one.
+            Candidacy::Outdated(vote) => {
+                return Ok(VoteResponse {
+                    vote,
+                    vote_granted: false,
+                    last_log_id: None,
+                });
+            }
+            Candidacy::Refused => {
+                return Err(self
+                    .unreachable("this member may lack acknowledged writes")
+                    .into());
+            }
+        }
+
         let message = wire::VoteRequest {
             envelope: self.envelope(),
             vote: Some(convert::vote(&rpc.vote)),
@@ -213,6 +295,7 @@ impl PeerClient {
                 vote: Some(vote),
                 granted,
                 last,
+                ..
             })) => Ok(VoteResponse {
                 vote: convert::read_vote(vote),
                 vote_granted: granted,
@@ -220,6 +303,60 @@ impl PeerClient {
             }),
             Ok(_) => Err(self.unreachable(OTHER_REPLY).into()),
             Err(error) => Err(self.unreachable(error).into()),
+        }
+    }
+
+    /// The message for an append. Records that it is sent.
+    fn append_request(&self, rpc: &AppendEntriesRequest<TypeConfig>) -> wire::AppendRequest {
+        let term = rpc.vote.leader_id.term;
+        let mut sent = self.records.sent();
+        sent.on_send(term, rpc.last_log_id());
+        let acknowledged = sent.acknowledged(term, self.member.0);
+        let newest = sent.newest(term);
+        drop(sent);
+
+        let mut message = wire::AppendRequest {
+            envelope: self.envelope(),
+            vote: Some(convert::vote(&rpc.vote)),
+            previous: rpc.prev_log_id.as_ref().map(convert::position),
+            committed: rpc.leader_commit.as_ref().map(convert::position),
+            // `limited_get_log_entries` limits the entries to the size of a message.
+            entries: rpc.entries.iter().map(convert::sent_entry).collect(),
+            acknowledged: acknowledged.as_ref().map(convert::position),
+            agreed: None,
+            last: None,
+        };
+
+        // Only heartbeats carry the mark. They are sent under load too, and the other appends stay small.
+        if rpc.entries.is_empty() {
+            message.agreed = self.consistency.agreed();
+        }
+
+        if self.is_for_heartbeats {
+            message.last = newest.as_ref().map(convert::position);
+            self.records
+                .stall()
+                .observe(rpc.leader_commit, newest, Instant::now());
+        }
+
+        message
+    }
+
+    /// Checks that the member has no entry which this leader has forgotten. It would take another one at that position for it.
+    fn check_follower(&self, last: Option<LogId>) -> Result<(), Unreachable<TypeConfig>> {
+        let forgotten = last.filter(|last| self.records.sent().has_forgotten(*last));
+
+        if let Some(forgotten) = forgotten {
+            self.records.found_resumed(forgotten);
+        }
+
+        self.check_phase()
+    }
+
+    fn check_phase(&self) -> Result<(), Unreachable<TypeConfig>> {
+        match self.records.guard.phase() {
+            GuardPhase::Asking | GuardPhase::Open => Ok(()),
+            GuardPhase::Resumed | GuardPhase::Forked => Err(self.unreachable("this member must not lead")),
         }
     }
 }
@@ -257,24 +394,8 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         rpc: AppendEntriesRequest<TypeConfig>,
         _: RPCOption,
     ) -> EngineAppendResult {
-        // `limited_get_log_entries` limits the entries to the size of a message.
-        let entries: Vec<_> = rpc.entries.iter().map(convert::sent_entry).collect();
-
-        // Only heartbeats carry the mark. They are sent under load too, and the other appends stay small.
-        let agreed = if entries.is_empty() {
-            self.consistency.agreed()
-        } else {
-            None
-        };
-
-        let message = wire::AppendRequest {
-            agreed,
-            envelope: self.envelope(),
-            vote: Some(convert::vote(&rpc.vote)),
-            previous: rpc.prev_log_id.as_ref().map(convert::position),
-            committed: rpc.leader_commit.as_ref().map(convert::position),
-            entries,
-        };
+        self.check_phase()?;
+        let message = self.append_request(&rpc);
 
         let within = if self.is_for_heartbeats {
             HEARTBEAT_WAIT_MAX
@@ -286,8 +407,18 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
             Ok(PeerReply::Append(wire::AppendReply {
                 reply: Some(reply),
                 marks,
+                last,
             })) => {
+                self.check_follower(last.map(convert::read_position))?;
                 self.consistency.hear_of(self.member.0, &marks);
+
+                if let wire::append_reply::Reply::Success(_) = reply
+                    && let Some(accepted) = rpc.last_log_id()
+                {
+                    self.records
+                        .sent()
+                        .on_acknowledged(rpc.vote.leader_id.term, self.member.0, accepted);
+                }
 
                 Ok(match reply {
                     wire::append_reply::Reply::Success(_) => Ok(rpc.last_log_id()),
@@ -345,6 +476,10 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
+        self.records
+            .sent()
+            .on_send(vote.leader_id.term, snapshot.meta.last_log_id);
+
         let offer = wire::SnapshotOffer {
             envelope: self.envelope(),
             vote: Some(convert::vote(&vote)),

@@ -4,15 +4,16 @@ use bytes::Bytes;
 use futures::future::join_all;
 use mvcc::{Command, CommandBody, FEATURE_LEVEL_MAX, WriteOperation};
 use openraft::errors::{ClientWriteError, RaftError};
-use openraft::raft::{
-    AppendEntriesRequest, AppendError, ReadPolicy, TransferLeaderRequest, VoteRequest, VoteResponse,
-};
+use openraft::raft::{AppendEntriesRequest, AppendError, ReadPolicy, TransferLeaderRequest, VoteRequest};
 use openraft::rt::WatchReceiver as _;
 use proto::peer as wire;
 use proto::store as stored;
+use tokio::time::Instant;
 
 use super::convert;
+use super::floor::PeerKnowledge;
 use super::member::{COMMIT_WAIT_MAX, Member};
+use super::rollback::Ballot;
 use super::snapshot::RaftSnapshot;
 use super::transport::{PeerRefusal, PeerReply, PeerRequest};
 use super::types::{SnapshotMeta, TypeConfig, Vote};
@@ -25,23 +26,16 @@ impl Member {
             PeerRequest::Append(request) => self.append(request).await.map(PeerReply::Append),
             PeerRequest::Vote(request) => {
                 let own = self.metrics().borrow_watched().vote;
-
-                let answer = self
-                    .raft()
-                    .vote(read_vote_request(request, Some(own))?)
+                let request = read_vote_request(request, Some(own))?;
+                self.answer_candidate(Ballot::Vote, request)
                     .await
-                    .map_err(stopped)?;
-
-                Ok(PeerReply::Vote(vote_reply(&answer)))
+                    .map(PeerReply::Vote)
             }
             PeerRequest::PreVote(request) => {
-                let answer = self
-                    .raft()
-                    .pre_vote(read_vote_request(request, None)?)
+                let request = read_vote_request(request, None)?;
+                self.answer_candidate(Ballot::PreVote, request)
                     .await
-                    .map_err(stopped)?;
-
-                Ok(PeerReply::Vote(vote_reply(&answer)))
+                    .map(PeerReply::Vote)
             }
             PeerRequest::Snapshot(offer, body) => {
                 let (vote, meta) = read_offer(offer)?;
@@ -115,6 +109,7 @@ impl Member {
                     time_ms: self.time_ms(),
                     version: env!("CARGO_PKG_VERSION").to_owned(),
                     is_witness: self.peers().is_witness(),
+                    replication: self.listed_replication().into(),
                     ..addresses
                 }))
             }
@@ -147,13 +142,41 @@ impl Member {
         use wire::append_reply::Reply;
         let is_heartbeat = request.entries.is_empty();
         let agreed = request.agreed.clone();
+        let acknowledged = request.acknowledged.map(convert::read_position);
+        let leader_last = request.last.map(convert::read_position);
         let request = read_append(request)?;
         let last = request.last_log_id();
-        let answer = self.raft().append_entries(request).await.map_err(stopped)?;
+        let committed = request.leader_commit;
 
-        if !matches!(answer, Err(AppendError::HigherVote(_))) {
-            self.hear();
-            self.consistency().hear(agreed.as_ref());
+        let later_vote = self.check_leader(&request, acknowledged).await?;
+        let own = self.log().knowledge();
+
+        let answer = match later_vote {
+            Some(vote) => Err(AppendError::HigherVote(vote)),
+            None => self.raft().append_entries(request).await.map_err(stopped)?,
+        };
+
+        match &answer {
+            Ok(accepted) => {
+                self.hear();
+                self.consistency().hear(agreed.as_ref());
+
+                if leader_last.is_some() {
+                    self.peers()
+                        .stall()
+                        .observe(*accepted, leader_last, Instant::now());
+                }
+            }
+            Err(AppendError::Conflict { .. }) => {
+                let leader = PeerKnowledge {
+                    vote: None,
+                    committed,
+                    acknowledged,
+                };
+
+                self.on_conflict(own, leader).await?;
+            }
+            Err(AppendError::HigherVote(_)) => {}
         }
 
         let marks = if is_heartbeat {
@@ -173,6 +196,7 @@ impl Member {
         Ok(wire::AppendReply {
             reply: Some(reply),
             marks,
+            last: own.last.as_ref().map(convert::position),
         })
     }
 
@@ -190,6 +214,10 @@ impl Member {
             entries: Vec::new(),
             leader_commit: end,
         };
+
+        if let Some(later) = self.check_leader(&nothing, None).await? {
+            return Ok(Some(later));
+        }
 
         match self.raft().append_entries(nothing).await.map_err(stopped)? {
             Ok(accepted) if accepted == end => Ok(Some(vote)),
@@ -336,16 +364,6 @@ pub(super) fn read_vote_request(
         last_log_id: request.last.map(convert::read_position),
         leadership_transfer_from: own.filter(|own| request.leadership_transfer && is_predecessor(own)),
     })
-}
-
-fn vote_reply(answer: &VoteResponse<TypeConfig>) -> wire::VoteReply {
-    let last: Option<stored::LogPosition> = answer.last_log_id.as_ref().map(convert::position);
-
-    wire::VoteReply {
-        vote: Some(convert::vote(&answer.vote)),
-        granted: answer.vote_granted,
-        last,
-    }
 }
 
 fn malformed(what: impl std::fmt::Display) -> PeerRefusal {

@@ -26,6 +26,7 @@ use self::submit::{ProposalBatcher, ProposalSubmitter};
 use super::applier::AppliedState;
 use super::arrivals::RequestDeduplicator;
 use super::consistency::ConsistencyCheck;
+use super::guard::GuardPhase;
 use super::levels::MemberLevel;
 use super::medium::RaftStorage;
 use super::member::{COMMIT_WAIT_MAX, EngineContext, Member};
@@ -104,6 +105,8 @@ enum RestartCause {
     Engine(Fatal<TypeConfig>),
     /// The state differs from that of the majority.
     Wrong,
+    /// This member was the leader, and its memory went back in time.
+    Resumed,
 }
 
 impl Replica {
@@ -318,6 +321,10 @@ impl Replica {
             return Err(StoreReadError::Wrong);
         }
 
+        if self.is_forked() {
+            return Err(StoreReadError::NoLeader);
+        }
+
         if self.running.load().is_sole() {
             // A sole voter publishes a write before it acknowledges it, so this is true even if the engine has stopped.
             return Ok(());
@@ -338,6 +345,19 @@ impl Replica {
     /// Whether this member has had contact with a leader within that time, and its state is not known to be wrong.
     pub(crate) fn in_contact(&self, within: Duration) -> bool {
         self.is_sound() && self.running.load().in_contact(within)
+    }
+
+    /// Whether this member receives the log; for the leader, whether a quorum does.
+    pub(crate) fn replication(&self) -> wire::ReplicationState {
+        if !self.is_sound() {
+            return wire::ReplicationState::Detached;
+        }
+
+        self.running.load().replication()
+    }
+
+    fn is_forked(&self) -> bool {
+        self.running.load().peers().guard().phase() == GuardPhase::Forked
     }
 
     /// Whether the state has not been found to differ from that of the majority.
@@ -586,6 +606,8 @@ impl Replica {
                 biased;
                 cause = member.follow(changed) => RestartCause::Engine(cause),
                 () = self.factory.consistency.found_wrong() => RestartCause::Wrong,
+                () = member.peers().guard().found_resumed() => RestartCause::Resumed,
+                never = member.inquire() => match never {},
             };
 
             publish(&leadership, None);
@@ -598,6 +620,9 @@ impl Replica {
                     self.factory.raft_metrics.on_disk_failure(error.to_string());
                 }
                 RestartCause::Wrong => self.factory.core().disown(),
+                RestartCause::Resumed => {
+                    tracing::warn!("memory of the leader went back in time, restarting replication")
+                }
             }
 
             member.stop().await;
@@ -616,6 +641,7 @@ impl Replica {
                     self.factory.consistency.restored();
                     tracing::info!("wrong state replaced with that of the leader, accepting requests");
                 }
+                RestartCause::Resumed => {}
             }
         }
     }

@@ -5,12 +5,15 @@ use std::io;
 use std::ops::{Bound, Range, RangeBounds};
 
 use super::convert;
+use super::floor::VoteFloor;
 use super::types::{LogId, RaftEntry, Vote};
 use crate::log::RecoveredLog;
 
 #[derive(Default)]
 pub(super) struct LogTail {
     pub(super) vote: Option<Vote>,
+    /// The floor that was stored with the vote when the log was opened.
+    pub(super) floor: VoteFloor,
     /// The committed position. It is saved with the next append and does not need a sync of its own, because a voter
     /// that restarts waits for the leader's commit index before it answers.
     pub(super) committed: Option<LogId>,
@@ -35,7 +38,10 @@ impl LogTail {
             .transpose()?
             .map(convert::read_position);
 
+        let floor = recovered.vote.clone().map(convert::read_record).transpose()?;
+
         let mut tail = Self {
+            floor: floor.map(VoteFloor::read).unwrap_or_default(),
             vote: recovered
                 .vote
                 .map(convert::read_record)

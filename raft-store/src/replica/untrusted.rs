@@ -111,10 +111,14 @@ fn again<M: Message + Default>(
 fn append(request: wire::AppendRequest) -> Result<wire::AppendRequest, PeerRefusal> {
     let envelope = request.envelope.clone();
     let agreed = request.agreed.as_ref().and_then(StateMark::read);
+    let acknowledged = request.acknowledged;
+    let last = request.last;
     let read = peer_requests::read_append(request)?;
 
     Ok(wire::AppendRequest {
         envelope,
+        acknowledged,
+        last,
         agreed: agreed.map(StateMark::to_wire),
         vote: Some(convert::vote(&read.vote)),
         previous: read.prev_log_id.as_ref().map(convert::position),

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use proto::peer::ReplicationState;
 use tokio::sync::watch;
 
 use super::Store;
@@ -64,6 +65,11 @@ impl Store {
     /// for a sole voter.
     pub fn in_contact(&self, within: Duration) -> bool {
         self.inner.replica.in_contact(within)
+    }
+
+    /// Whether this member receives the log; for the leader, whether a quorum does.
+    pub fn replication(&self) -> ReplicationState {
+        self.inner.replica.replication()
     }
 
     /// Admits a member: it becomes a learner, and a voter once it has caught up with the log. Only the leader can do

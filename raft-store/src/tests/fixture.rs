@@ -70,6 +70,14 @@ pub(super) struct Computer {
 }
 
 impl Computer {
+    /// Another computer with what this one has synced.
+    pub(super) fn copy(&self) -> Self {
+        Self {
+            disk: self.disk.copy(),
+            memory_snapshot: self.memory_snapshot.copy(),
+        }
+    }
+
     pub(super) async fn boot(&self) -> Store {
         self.boot_on(FaultyBackend::open).await
     }

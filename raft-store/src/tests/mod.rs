@@ -10,6 +10,7 @@ mod moving;
 mod outcomes;
 mod pacing;
 mod recovery;
+mod rollback;
 mod sound;
 mod watching;
 mod wires;

@@ -28,6 +28,8 @@ pub(super) struct TestNetwork {
     cut: Arc<Mutex<BTreeSet<u64>>>,
     /// Members whose messages are lost without an error.
     silent: Arc<Mutex<BTreeSet<u64>>>,
+    /// A member that receives no entries, but all other requests.
+    starved: Arc<Mutex<Option<MemberId>>>,
     /// Members that run a version without feature levels.
     old: Arc<Mutex<BTreeSet<u64>>>,
     /// Whether every proposal is delivered twice.
@@ -112,7 +114,7 @@ impl PeerTransport for End {
             tokio::time::sleep(DELAY).await;
             wires.swallow(me, to.0).await;
 
-            if wires.is_cut(me) || wires.is_cut(to.0) {
+            if wires.is_cut(me) || wires.is_cut(to.0) || wires.withholds(to, &request) {
                 return Err(lost(false));
             }
 
@@ -198,6 +200,16 @@ impl TestNetwork {
         if silent(one) || silent(other) {
             std::future::pending::<()>().await;
         }
+    }
+
+    fn withholds(&self, to: MemberId, request: &PeerRequest) -> bool {
+        let has_entries = matches!(request, PeerRequest::Append(append) if !append.entries.is_empty());
+        has_entries && *self.starved.lock().expect("not poisoned") == Some(to)
+    }
+
+    /// Sets the member that receives no entries.
+    pub(super) fn starve(&self, member: Option<MemberId>) {
+        *self.starved.lock().expect("not poisoned") = member;
     }
 
     pub(super) fn silence(&self, member: MemberId) {
