@@ -7,6 +7,7 @@ use clap::{Subcommand, ValueEnum};
 use command::failure::{Failure, FailureCode, FailureContext};
 use command::output::answer;
 use command::process::run;
+use kontiki_cluster::peers::members::ReplicationFault;
 use kontiki_cluster::peers::{ListedMember, MemberList, MemberRole, MembersClient};
 
 pub(super) use super::connection::ConnectionFlags;
@@ -190,7 +191,7 @@ async fn remove(members: &MembersClient, leaving: &ListedMember) -> Result<(), F
         leaving.address,
         after.voters() - after.witnesses(),
         and_witnesses(&after),
-        after.voters().saturating_sub(1) / 2,
+        after.may_fail().unwrap_or_default(),
     ))
 }
 
@@ -213,7 +214,7 @@ pub(super) fn table(membership: &MemberList) -> String {
         };
 
         let state = match (member.reachable, member.silent_seconds) {
-            (Some(true), _) => "reachable".to_owned(),
+            (Some(true), _) => answering_state(member.fault).to_owned(),
             (Some(false), Some(seconds)) => format!("unreachable for {seconds}s"),
             (Some(false), None) => "unreachable".to_owned(),
             (None, _) => "unknown".to_owned(),
@@ -246,6 +247,16 @@ pub(super) fn table(membership: &MemberList) -> String {
     )
 }
 
+fn answering_state(fault: Option<ReplicationFault>) -> &'static str {
+    match fault {
+        None => "reachable",
+        Some(ReplicationFault::Detached) => "reachable, no leader",
+        Some(ReplicationFault::Stalled) => "reachable, stalled",
+        Some(ReplicationFault::RolledBack) => "reachable, rolled back",
+        Some(ReplicationFault::Forked) => "reachable, forked",
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -263,6 +274,7 @@ mod tests {
             behind,
             version: None,
             skew_ms: None,
+            fault: None,
         };
 
         let membership = MemberList {

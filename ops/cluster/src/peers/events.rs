@@ -2,19 +2,17 @@
 
 use std::time::Duration;
 
-use raft_store::{MemberId, MemberInfo, Store};
+use raft_store::{MemberId, MemberInfo, ReplicationState, Store};
 
 /// How often a server of several looks for a change.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// A server without contact for this long is not ready, see docs/reference/guarantees.md.
-const CONTACT_MAX: Duration = Duration::from_secs(5);
 
 /// The state of the cluster as one of its servers knows it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct MembershipView {
     members: Vec<MemberInfo>,
     leader: Option<MemberId>,
-    /// Whether the leader, or a quorum if this server leads, has answered lately.
+    /// Whether this server, or a quorum if it leads, receives the log.
     has_quorum: bool,
 }
 
@@ -35,7 +33,7 @@ impl MembershipView {
         Self {
             members: store.members(),
             leader: store.leader(),
-            has_quorum: store.in_contact(CONTACT_MAX),
+            has_quorum: store.replication() == ReplicationState::Replicating,
         }
     }
 

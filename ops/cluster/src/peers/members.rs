@@ -14,7 +14,7 @@ use apiserver::signing::SERVERS;
 use command::failure::{Failure, FailureCode, FailureContext, with_causes};
 use http::Method;
 use json_tree::Value;
-use raft_store::{MemberLevel, NoAnswerError, Store};
+use raft_store::{MemberLevel, NoAnswerError, ReplicationState, Store};
 use serde::{Deserialize, Serialize};
 
 use super::contacts::{LastContact, PeerContacts};
@@ -45,6 +45,20 @@ pub enum MemberRole {
     Learner,
 }
 
+/// The reason why a server that answers does not receive the log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum ReplicationFault {
+    /// It has no contact with a leader, or has not caught up since its start.
+    Detached,
+    /// Heartbeats arrive, but entries do not.
+    Stalled,
+    /// Its data went back in time, and it has not caught up yet.
+    RolledBack,
+    /// It and the leader have different writes.
+    Forked,
+}
+
 /// A server of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -71,6 +85,9 @@ pub struct ListedMember {
     pub version: Option<String>,
     /// Milliseconds that its clock is ahead of the asked server's, under the same condition.
     pub skew_ms: Option<i64>,
+    /// Why it does not receive the log although it answers. Older versions do not tell that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fault: Option<ReplicationFault>,
 }
 
 /// All servers of a cluster.
@@ -80,7 +97,24 @@ pub struct MemberList {
     pub members: Vec<ListedMember>,
 }
 
+impl ReplicationFault {
+    fn of(state: ReplicationState) -> Option<Self> {
+        match state {
+            ReplicationState::Unspecified | ReplicationState::Replicating => None,
+            ReplicationState::Detached => Some(Self::Detached),
+            ReplicationState::Stalled => Some(Self::Stalled),
+            ReplicationState::RolledBack => Some(Self::RolledBack),
+            ReplicationState::Forked => Some(Self::Forked),
+        }
+    }
+}
+
 impl ListedMember {
+    /// Whether it answers and receives the log, as far as that is known.
+    pub fn replicates(&self) -> bool {
+        self.reachable != Some(false) && self.fault.is_none()
+    }
+
     /// The word for it in a sentence.
     pub fn noun(&self) -> &'static str {
         if self.is_witness { "witness" } else { "server" }
@@ -149,7 +183,7 @@ impl MemberList {
 
     /// Names a leader only if it can lead. A server remembers the last leader until another one is elected.
     fn without_former_leader(mut self) -> Self {
-        let has_quorum = self.may_fail().is_some();
+        let has_quorum = self.reaches_majority();
 
         for member in self
             .members
@@ -164,14 +198,24 @@ impl MemberList {
         self
     }
 
-    /// How many more servers may fail; `None` without a quorum.
+    /// How many more servers may fail; `None` if those that replicate are no quorum.
     pub fn may_fail(&self) -> Option<usize> {
-        let answering = self
+        self.beyond_majority(ListedMember::replicates)
+    }
+
+    /// Whether a majority of the voters answers, with or without a leader.
+    pub fn reaches_majority(&self) -> bool {
+        self.beyond_majority(|member| member.reachable != Some(false))
+            .is_some()
+    }
+
+    fn beyond_majority(&self, counts: impl Fn(&ListedMember) -> bool) -> Option<usize> {
+        let counted = self
             .members
             .iter()
-            .filter(|member| member.role != MemberRole::Learner && member.reachable != Some(false));
+            .filter(|member| member.role != MemberRole::Learner && counts(member));
 
-        answering.count().checked_sub(self.voters() / 2 + 1)
+        counted.count().checked_sub(self.voters() / 2 + 1)
     }
 
     /// The number of witnesses among the voters.
@@ -231,6 +275,7 @@ pub fn membership(store: &Store, asked: Vec<LastContact>) -> MemberList {
         address: answer.member.address,
         version: answer.version,
         skew_ms: answer.skew_ms,
+        fault: ReplicationFault::of(answer.replication),
     };
 
     MemberList {
@@ -249,6 +294,7 @@ pub fn own_handle(store: &Store) -> Option<String> {
                 last_index: None,
                 version: None,
                 skew_ms: None,
+                replication: ReplicationState::Unspecified,
             },
             None,
         )
@@ -424,7 +470,7 @@ impl MembersClient {
         loop {
             let membership = self.list().await?;
 
-            if membership.may_fail().is_some() {
+            if membership.reaches_majority() {
                 return Ok(membership);
             }
 
@@ -518,6 +564,7 @@ mod tests {
             behind: None,
             version: None,
             skew_ms: None,
+            fault: None,
         };
 
         let membership = MemberList {
@@ -593,6 +640,26 @@ mod tests {
                 leads,
                 "{reachable:?}"
             );
+        }
+    }
+
+    /// Regression test: a server whose disk had gone back in time answered and never caught up, and one server "could fail".
+    #[test]
+    fn only_servers_that_replicate_may_stand_in_for_another() {
+        for (faults, expected) in [
+            ([None, None, None], Some(1)),
+            ([None, None, Some("rolledBack")], Some(0)),
+            ([None, Some("stalled"), Some("forked")], None),
+        ] {
+            let member = |fault: Option<&str>| json_tree::json!({"id": "", "address": "", "role": "voter", "reachable": true, "fault": fault});
+            let members: Value = faults.into_iter().map(member).collect();
+
+            let membership = MemberList {
+                members: json_tree::from_value(members).expect("valid"),
+            };
+
+            assert_eq!(membership.may_fail(), expected, "{faults:?}");
+            assert!(membership.reaches_majority());
         }
     }
 

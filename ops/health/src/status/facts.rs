@@ -157,7 +157,7 @@ impl ClusterFacts {
         let is_unsound = self.store.as_ref().is_some_and(|store| store["isSound"] == false);
 
         let (name, what, fix) = match inspection.and_then(|inspection| inspection.refusal.as_ref()) {
-            _ if self.is_member() && self.servers.membership.may_fail().is_none() => (
+            _ if self.is_member() && !self.servers.membership.reaches_majority() => (
                 FindingName::NoQuorum,
                 "this server reaches no majority of the servers".to_owned(),
                 RECOVER,

@@ -223,7 +223,7 @@ impl HealthReporter {
         let without_quorum = async {
             let asked = asking.clone().await;
 
-            if asked.is_empty() || membership(store, asked).may_fail().is_some() {
+            if asked.is_empty() || membership(store, asked).reaches_majority() {
                 std::future::pending::<()>().await;
             }
         };

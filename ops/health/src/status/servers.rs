@@ -8,6 +8,7 @@ use super::catalog::FindingName;
 use super::finding::HealthFinding;
 use super::summary::ServerSummary;
 use kontiki_cluster::peers::links::{PeerLink, SummaryError};
+use kontiki_cluster::peers::members::ReplicationFault;
 use kontiki_cluster::peers::{ListedMember, MemberList, MemberRole};
 
 /// A server that lacks more entries of the log is not keeping up.
@@ -192,6 +193,12 @@ impl MemberFacts {
             })
         });
 
+        let is_explained = has_fault || down.iter().any(|(pair, _)| pair.contains(&member));
+
+        // Without a leader, no server replicates.
+        let is_left_out = member.reachable == Some(false)
+            || (member.fault == Some(ReplicationFault::Detached) && self.can_write());
+
         if self.is_unreachable(member) {
             let fix = match self.can_write() {
                 true => format!(
@@ -211,13 +218,12 @@ impl MemberFacts {
                 server: member.name.clone(),
                 ..finding
             });
-        } else if member.reachable == Some(false)
-            && !has_fault
-            && !down.iter().any(|(pair, _)| pair.contains(&member))
-        {
+        } else if is_left_out && !is_explained {
             let what = format!("{label} runs, but takes no part in replication");
             found.push(server.finding(FindingName::ServerNotReady, what, server.log()));
         }
+
+        found.extend(self.of_replication(member));
 
         if let Some(Err(why)) = summary {
             let fix = match why {
@@ -258,6 +264,37 @@ impl MemberFacts {
         }
 
         found
+    }
+
+    fn of_replication(&self, member: &ListedMember) -> Option<HealthFinding> {
+        let server = self.name(member);
+        let label = format!("{} {}", member.noun(), member.label());
+
+        let (name, what, fix) = match member.fault? {
+            ReplicationFault::Detached => return None,
+            ReplicationFault::Stalled => (
+                FindingName::ServerLagging,
+                format!("{label} answers the leader, but stores none of its entries"),
+                format!("check its disk and network {}", server.run("sudo kontiki check")),
+            ),
+            ReplicationFault::RolledBack => (
+                FindingName::ServerRolledBack,
+                format!("the data of {label} went back in time, and it has not caught up"),
+                "start or connect the other servers; only if the newer data is lost: kontiki recover"
+                    .to_owned(),
+            ),
+            ReplicationFault::Forked => (
+                FindingName::ServerForked,
+                format!("{label} and the leader have different writes, because servers went back in time"),
+                format!(
+                    "to keep only its writes, stop all servers and run {}; to drop them, join it again after: kontiki member remove {}",
+                    server.run("sudo kontiki recover"),
+                    server.0
+                ),
+            ),
+        };
+
+        Some(server.finding(name, what, fix))
     }
 
     fn of_clocks(&self) -> Vec<HealthFinding> {
@@ -614,6 +651,26 @@ mod tests {
         assert_eq!(
             names(|all| all.membership.members[1].reachable = Some(false)),
             "ServerNotReady"
+        );
+
+        assert_eq!(
+            names(|all| all.membership.members[1].fault = Some(ReplicationFault::Detached)),
+            "ServerNotReady"
+        );
+
+        assert_eq!(
+            names(|all| all.membership.members[1].fault = Some(ReplicationFault::Stalled)),
+            "ServerLagging"
+        );
+
+        assert_eq!(
+            names(|all| all.membership.members[1].fault = Some(ReplicationFault::RolledBack)),
+            "ServerRolledBack"
+        );
+
+        assert_eq!(
+            names(|all| all.membership.members[1].fault = Some(ReplicationFault::Forked)),
+            "ServerForked"
         );
 
         assert_eq!(

@@ -112,6 +112,11 @@ pub fn unhealthy(servers: &MemberList, except: Option<&UpgradeHost>) -> Option<S
 
     others.find_map(|member| match (member.reachable, member.behind) {
         (Some(false), _) => Some(format!("{} {} does not answer", member.noun(), member.label())),
+        _ if !member.replicates() => Some(format!(
+            "{} {} does not receive the log",
+            member.noun(),
+            member.label()
+        )),
         (_, Some(behind)) if behind > BEHIND_MAX => Some(format!(
             "{} {} lacks {behind} log entries",
             member.noun(),
