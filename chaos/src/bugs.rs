@@ -56,6 +56,8 @@ pub enum StoreBug {
     WitnessVotesBlindly,
     /// A witness cannot win an election.
     WitnessNeverLeads,
+    /// Sends the log again to a member whose disk went back in time, and that member votes as if nothing had happened.
+    ReversionUnguarded,
 }
 
 impl StoreBug {
@@ -87,6 +89,7 @@ impl StoreBug {
             Self::NeverRecovers | Self::StatesNotCompared => &["recovers by itself"],
             Self::WitnessVotesBlindly => &["acknowledged stays", "one revision per change"],
             Self::WitnessNeverLeads => &["a witness stands in"],
+            Self::ReversionUnguarded => &["an old disk loses nothing"],
         }
     }
 }

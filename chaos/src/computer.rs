@@ -44,7 +44,13 @@ pub struct SimComputer {
     clock: Arc<VirtualClock>,
     running: Arc<watch::Sender<Option<SimStore>>>,
     restart: Arc<Notify>,
+    /// A computer that is switched off does not boot.
+    is_on: Arc<watch::Sender<bool>>,
 }
+
+/// The storage of a member at one instant, as in the snapshot of a virtual machine.
+#[derive(Debug)]
+pub struct DiskCopy(MemberSetup);
 
 /// The identity and the storage of a member. They are replaced together.
 #[derive(Debug, Clone)]
@@ -70,6 +76,14 @@ impl MemberSetup {
             begin,
             disk,
             snapshot: MemorySnapshot::default(),
+        }
+    }
+
+    fn copy(&self) -> Self {
+        Self {
+            disk: self.disk.copy(),
+            snapshot: self.snapshot.copy(),
+            ..*self
         }
     }
 }
@@ -119,6 +133,7 @@ impl SimComputer {
             clock,
             running: Arc::new(watch::Sender::new(None)),
             restart: Arc::default(),
+            is_on: Arc::new(watch::Sender::new(true)),
         }
     }
 
@@ -163,6 +178,21 @@ impl SimComputer {
         old.disk.cut(0);
     }
 
+    pub fn copy_disk(&self) -> DiskCopy {
+        DiskCopy(self.setup().copy())
+    }
+
+    /// Switches the computer off, and gives it an earlier copy of its disk.
+    pub fn roll_back(&self, copy: &DiskCopy) {
+        self.is_on.send_replace(false);
+        let old = std::mem::replace(&mut *self.setup(), copy.0.copy());
+        old.disk.cut(0);
+    }
+
+    pub fn switch_on(&self) {
+        self.is_on.send_replace(true);
+    }
+
     /// The running store, if there is one. A store that has just lost its power does not count, even if that is not
     /// recorded yet.
     pub fn running(&self) -> Option<SimStore> {
@@ -188,8 +218,13 @@ impl SimComputer {
     /// Boots the computer whenever it is off.
     pub async fn run(self) {
         let mut draw = self.seed.named("downtime", 0);
+        let mut switch = self.is_on.subscribe();
 
         for start in 0.. {
+            switch
+                .wait_for(|is_on| *is_on)
+                .await
+                .expect("the computer owns the sender");
             let setup = self.setup().clone();
             let power = setup.disk.power_on();
 

@@ -57,6 +57,15 @@ impl SimDisk {
         }
     }
 
+    /// Another disk without power, with what this one has synced.
+    #[must_use]
+    pub fn copy(&self) -> Self {
+        Self {
+            faulty: self.faulty.copy(),
+            ..Self::new(self.settings().pause, &self.recorder, self.bug)
+        }
+    }
+
     /// Switches the power on. The token is cancelled when the power is cut.
     pub fn power_on(&self) -> CancellationToken {
         let power = CancellationToken::new();

@@ -27,7 +27,7 @@ pub fn append_reply(bug: Option<StoreBug>, request: &PeerRequest) -> Option<Peer
 
         PeerReply::Append(message::AppendReply {
             reply,
-            marks: Vec::new(),
+            ..message::AppendReply::default()
         })
     })
 }
@@ -69,12 +69,39 @@ pub fn vote(
     request
 }
 
+/// The append that arrives at a member whose log ends at `last_index`. With the bug, it does not tell what the member lacks.
+pub fn append(
+    bug: Option<StoreBug>,
+    mut request: PeerRequest,
+    last_index: impl FnOnce() -> u64,
+) -> PeerRequest {
+    if let PeerRequest::Append(append) = &mut request
+        && bug == Some(StoreBug::ReversionUnguarded)
+        && append
+            .previous
+            .is_some_and(|previous| previous.index > last_index())
+    {
+        append.committed = None;
+        append.acknowledged = None;
+    }
+
+    request
+}
+
 /// The reply that arrives.
 pub fn reply(bug: Option<StoreBug>, reply: PeerReply) -> PeerReply {
     match reply {
         PeerReply::Append(reply) if bug == Some(StoreBug::StatesNotCompared) => {
             PeerReply::Append(message::AppendReply {
                 marks: Vec::new(),
+                ..reply
+            })
+        }
+        PeerReply::Vote(reply) if bug == Some(StoreBug::ReversionUnguarded) => {
+            PeerReply::Vote(message::VoteReply {
+                last: None,
+                committed: None,
+                acknowledged: None,
                 ..reply
             })
         }

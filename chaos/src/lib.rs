@@ -4,7 +4,7 @@
 //!
 //! 1. The [`seed`] determines a [`plan`].
 //! 2. Each [`computer`] of a [`cluster`] runs the real store on a faulty [`disk`], and reaches the others through a faulty
-//!    [`network`]. Some runs with a [`witness`] lose a server before the other faults begin.
+//!    [`network`]. Some runs with a [`witness`] lose a server before the other faults begin, and others begin with a [`rollback`].
 //! 3. Each [`client`] and [`watcher`] uses the stores through [`api`], while the [`nemesis`] injects faults.
 //! 4. All events go into the [`trace`], which is the only input of [`check`]. The [`tally`] counts them.
 //!
@@ -29,6 +29,7 @@ pub mod forgery;
 pub mod nemesis;
 pub mod network;
 pub mod plan;
+pub mod rollback;
 pub mod seed;
 pub mod sim;
 pub mod tally;

@@ -56,6 +56,8 @@ pub enum NetworkFault {
     },
     /// Messages from and to one computer take up to `delay_ms` longer.
     Slow { computer: usize, delay_ms: u64 },
+    /// A computer receives all requests, except for entries and snapshots.
+    NoEntries { to: usize },
     /// This percentage of messages is lost.
     Lossy(u64),
     /// This percentage of messages arrives twice.
@@ -258,7 +260,7 @@ impl SimNetworkState {
                 }
                 NetworkFault::Lossy(percent) => lossy = lossy.max(percent),
                 NetworkFault::Doubling(percent) => doubling = doubling.max(percent),
-                NetworkFault::Slow { .. } | NetworkFault::Cut { .. } => {}
+                NetworkFault::Slow { .. } | NetworkFault::Cut { .. } | NetworkFault::NoEntries { .. } => {}
             }
         }
 
@@ -298,6 +300,18 @@ impl SimNetworkState {
             is_reply_lost: self.draw.percent(lossy),
             again_after: self.draw.percent(doubling).then_some(again * 2),
         }
+    }
+
+    fn withholds(&self, to: usize, request: &PeerRequest) -> bool {
+        let has_entries = match request {
+            PeerRequest::Append(append) => !append.entries.is_empty(),
+            other => matches!(other, PeerRequest::Snapshot(..)),
+        };
+
+        has_entries
+            && self
+                .conditions()
+                .any(|fault| fault == NetworkFault::NoEntries { to })
     }
 
     fn wire(&self, from: usize, to: usize) -> LinkState {
@@ -438,7 +452,12 @@ impl SimTransport {
                 return Some(Err(unreached("connection refused", false)));
             };
 
-            let wire = wires.wire(self.computer, node.computer);
+            let wire = if wires.withholds(node.computer, &request) {
+                LinkState::Refuses
+            } else {
+                wires.wire(self.computer, node.computer)
+            };
+
             (node, wire)
         };
 
@@ -455,6 +474,7 @@ impl SimTransport {
         let is_snapshot = matches!(request, PeerRequest::Snapshot(..));
         let request = forgery::request(self.network.bug, request);
         let request = forgery::vote(self.network.bug, request, from_witness, node.store.is_witness());
+        let request = forgery::append(self.network.bug, request, || node.store.progress().last_index);
 
         let answer = tokio::select! {
             biased;

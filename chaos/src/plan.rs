@@ -19,6 +19,57 @@ const WITNESS_PERCENT: u64 = 30;
 /// Percentage of the seeds with a witness that begin with the loss of a server.
 const LOSS_PERCENT: u64 = 50;
 
+/// Percentage of the other seeds with several members that begin with a rollback.
+const ROLLBACK_PERCENT: u64 = 15;
+
+/// The length of the other faults after a rollback, so that such a run takes no longer than the others.
+const STORM_AFTER_ROLLBACK_MS: u64 = 1_000;
+
+/// The members that return with an earlier copy of their disks, and what happens meanwhile. A follower may be the witness.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RollbackStory {
+    Follower,
+    Leader,
+    BothFollowers,
+    /// Only the other follower keeps the writes.
+    LeaderAndFollower,
+    /// A follower forgets a write that only it and the leader have. The leader answers it once, and is then cut off.
+    LeaderLost,
+    /// The same, and the follower restarts without the leader.
+    LeaderLostAndRestart,
+    /// A follower forgets such a write while all members are off.
+    OthersRestart,
+    /// A member forgets an election, of which the old leader has not heard.
+    ElectionForgotten,
+}
+
+impl RollbackStory {
+    pub const ALL: [Self; 8] = [
+        Self::Follower,
+        Self::Leader,
+        Self::BothFollowers,
+        Self::LeaderAndFollower,
+        Self::LeaderLost,
+        Self::LeaderLostAndRestart,
+        Self::OthersRestart,
+        Self::ElectionForgotten,
+    ];
+
+    /// The name under which it is counted.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Follower => "rollback: a follower",
+            Self::Leader => "rollback: the leader",
+            Self::BothFollowers => "rollback: both followers",
+            Self::LeaderAndFollower => "rollback: leader and follower",
+            Self::LeaderLost => "rollback: leader lost",
+            Self::LeaderLostAndRestart => "rollback: leader lost, restart",
+            Self::OthersRestart => "rollback: others restart",
+            Self::ElectionForgotten => "rollback: election forgotten",
+        }
+    }
+}
+
 /// The server that a cluster with a witness loses before the other faults.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ServerLoss {
@@ -153,6 +204,8 @@ pub struct SimPlan {
     pub has_witness: bool,
     /// The loss of a server with which the run begins.
     pub loss: Option<ServerLoss>,
+    /// The rollback with which the run begins.
+    pub rollback: Option<RollbackStory>,
     pub clients: u64,
     /// Longest pause of a client between two calls.
     pub think_ms: u64,
@@ -203,6 +256,30 @@ impl SimPlan {
         }
     }
 
+    /// Lets some runs begin with a rollback. With a deliberate bug, a run has one only if the bug needs it.
+    #[must_use]
+    pub fn with_rollback(mut self, seed: &RandomStream, bug: Option<StoreBug>) -> Self {
+        let mut draw = seed.named("rollback", 0);
+        let is_possible = self.members == MEMBERS && self.loss.is_none();
+
+        let story = match bug {
+            Some(StoreBug::ReversionUnguarded) => RollbackStory::LeaderLost,
+            None if is_possible && draw.percent(ROLLBACK_PERCENT) => draw.pick(&RollbackStory::ALL),
+            _ => return self,
+        };
+
+        for (at_ms, _) in &mut self.faults {
+            *at_ms = *at_ms * STORM_AFTER_ROLLBACK_MS / self.storm_ms;
+        }
+
+        Self {
+            members: MEMBERS,
+            rollback: Some(story),
+            storm_ms: STORM_AFTER_ROLLBACK_MS,
+            ..self
+        }
+    }
+
     /// The computer of the witness.
     pub fn witness(&self) -> Option<usize> {
         self.has_witness.then(|| self.members - 1)
@@ -232,6 +309,7 @@ impl SimPlan {
             members,
             has_witness: false,
             loss: None,
+            rollback: None,
             clients: draw.within(2..=4),
             think_ms,
             watchers: draw.within(1..=4),

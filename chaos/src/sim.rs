@@ -28,7 +28,7 @@ use crate::tally::{MEMBERS, SimTally, TIMES};
 use crate::trace::{TimedEvent, TraceEvent, TraceRecorder, count_events};
 use crate::types::{RESOURCES, SimRequest, SimResponse, SimScope};
 use crate::watcher::{SimWatcher, WatchStyle};
-use crate::{witness, workload};
+use crate::{rollback, witness, workload};
 
 /// How long everything may take once the faults are over. A failed disk is opened again after 2 s, a failed opening is
 /// retried after 2 s more, and a new member may take 30 s to catch up.
@@ -62,7 +62,7 @@ impl SimRun {
 /// Runs a seed, optionally with a deliberate bug.
 pub fn run(seed: u64, bug: Option<StoreBug>) -> SimRun {
     let stream = RandomStream::new(seed);
-    let plan = Arc::new(SimPlan::for_run(&stream, bug));
+    let plan = Arc::new(SimPlan::for_run(&stream, bug).with_rollback(&stream, bug));
     let ((trace, mut tally), panics) = simulate(seed, play(stream, plan.clone(), bug));
     count_events(&trace, &mut tally);
     witness::count(&trace, &plan, &mut tally);
@@ -213,6 +213,10 @@ async fn play(seed: RandomStream, plan: Arc<SimPlan>, bug: Option<StoreBug>) -> 
 
     if let Some(loss) = plan.loss {
         witness::lose_server(&world, loss).await;
+    }
+
+    if let Some(story) = plan.rollback {
+        rollback::play(&world, story).await;
     }
 
     nemesis::storm(&cluster, &plan, &recorder).await;

@@ -30,6 +30,8 @@ pub enum TraceEvent {
     Transfers { from: usize, to: usize },
     /// A server is gone until further notice. There is no other fault.
     ServerLost { computer: usize },
+    /// A computer is off, and will boot with an earlier copy of its disk.
+    RolledBack { computer: usize },
     /// The state of a member.
     State {
         computer: usize,
@@ -216,6 +218,9 @@ impl fmt::Display for TraceEvent {
             Self::LeadsNot { computer } => write!(formatter, "computer {computer} no longer leads"),
             Self::Transfers { from, to } => write!(formatter, "computer {from} hands over to computer {to}"),
             Self::ServerLost { computer } => write!(formatter, "nemesis   computer {computer} is lost"),
+            Self::RolledBack { computer } => {
+                write!(formatter, "nemesis   computer {computer} is rolled back")
+            }
             Self::State {
                 computer,
                 revision,

@@ -115,7 +115,7 @@ async fn prepare(world: &SimWorld, loss: ServerLoss) -> (usize, Option<u64>) {
 }
 
 /// Writes through a server until a write is acknowledged. Returns the store and the revision.
-async fn write_at(world: &SimWorld, server: usize) -> (SimStore, u64) {
+pub(crate) async fn write_at(world: &SimWorld, server: usize) -> (SimStore, u64) {
     let mut client = SimClient::new(world, PROBE);
     let mut draw = world.seed.named("probe", server as u64);
     client.go(server);
@@ -133,7 +133,8 @@ async fn write_at(world: &SimWorld, server: usize) -> (SimStore, u64) {
     }
 }
 
-fn cut(one: usize, other: usize) -> [NetworkFault; 2] {
+/// Cuts both directions without an error.
+pub(crate) fn cut(one: usize, other: usize) -> [NetworkFault; 2] {
     [(one, other), (other, one)].map(|(from, to)| NetworkFault::Cut {
         from,
         to,

@@ -5,6 +5,7 @@
 
 mod a_witness_stands_in;
 mod acknowledged_stays;
+mod an_old_disk_loses_nothing;
 mod bookmarks;
 mod deterministic_apply;
 mod durable_before_visible;
@@ -80,9 +81,10 @@ impl Evidence<'_> {
 
 type TraceCheck = fn(&Evidence<'_>) -> Vec<TraceFinding>;
 
-const CHECKS: [(&str, TraceCheck); 16] = [
+const CHECKS: [(&str, TraceCheck); 17] = [
     ("durable before visible", durable_before_visible::check),
     ("acknowledged stays", acknowledged_stays::check),
+    ("an old disk loses nothing", an_old_disk_loses_nothing::check),
     ("prefix", prefix::check),
     ("one revision per change", one_revision_per_change::check),
     ("no half transaction", no_half_transaction::check),

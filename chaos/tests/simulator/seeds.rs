@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::num::NonZeroUsize;
 
+use chaos::plan::RollbackStory;
 use chaos::tally::{self, SimTally};
 use chaos::{check, sim, trace};
 
@@ -122,6 +123,7 @@ fn missing(tally: &SimTally) -> Vec<(&'static str, &'static str, &'static str)> 
     let rare = ["transfer", "admit", "pre-vote"].map(|kind| (tally::MESSAGES, kind, tally::ANSWERED));
     let cells = messages.chain(reset).chain(rare);
     let cells = cells.chain(faults.map(|fault| (tally::FAULTS, fault, tally::INSTALLED)));
+    let cells = cells.chain(RollbackStory::ALL.map(|story| (tally::FAULTS, story.name(), tally::INSTALLED)));
     let cells = cells.chain(disks.map(|what| (tally::DISKS, what, tally::TIMES)));
     let cells = cells.chain(members.map(|what| (tally::MEMBERS, what, tally::TIMES)));
     let cells = cells.chain(witnesses.map(|what| (tally::WITNESSES, what, tally::TIMES)));

@@ -91,6 +91,7 @@ pub fn of(
             return Err("it ends as soon as writes are back");
         }
         ClusterFault::AddressChanged => return Err("the cluster adopts the new address"),
+        ClusterFault::Rollback => return Err("the server catches up at once"),
         ClusterFault::ContainerdKilled => return Err("the host starts containerd again at once"),
         ClusterFault::NodeDeleted => return Err("the host registers again at once"),
         ClusterFault::RollingRestart | ClusterFault::Membership | ClusterFault::Transfer => {
