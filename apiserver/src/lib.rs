@@ -59,10 +59,10 @@ pub use resources::status::failure as failure_status;
 pub use schema::selectors::names as label_names;
 pub use server::{ApiServeError, ApiServer, ObjectCensus, PublishedEndpoints, proxy};
 pub use state::config::{
-    AdvertisedAddresses, ApiServerConfig, AuthorizedRequest, ComponentMetrics, EmbeddingProgram, OWN_PAGES,
-    OwnPageResponse, OwnPages, ServingTls,
+    AdvertisedAddresses, ApiServerConfig, ComponentMetrics, EmbeddingProgram, ServingTls,
 };
 pub use state::context::Fence;
 pub use state::images::{ImageEndpoints, ImageRequest};
 pub use state::local::LoopbackClient;
 pub use state::options::{AdmissionPlugins, FlagNotice, PluginError, ServerOptions, StandaloneOptions};
+pub use state::own_pages::{AuthorizedRequest, OWN_PAGES, OwnPageBody, OwnPageResponse, OwnPages};

@@ -35,8 +35,8 @@ use crate::resources::request::query::{self, QueryParams};
 use crate::resources::status::{ApiError, ApiResult};
 use crate::resources::storage::empties::SentEmpty;
 use crate::state::ApiServerState;
-use crate::state::config::{OWN_PAGES, OwnPageResponse};
 use crate::state::context::{self, AuditAnnotations, Fence, RequestContext, Requester, ResponseWarnings};
+use crate::state::own_pages::{OWN_PAGES, OwnPageBody};
 use crate::state::record::{RequestRecord, token_use};
 use access::UserInfo;
 use access::authn::RequestCredentials;
@@ -75,8 +75,8 @@ static AUDIT_ID: HeaderName = HeaderName::from_static("audit-id");
 /// Length limit of audit IDs from clients.
 const AUDIT_ID_MAX: usize = 64;
 
-/// The response of a page outside the chain, with the user that the page has found.
-type OwnPage = BoxFuture<'static, (ApiResponse, Option<UserInfo>)>;
+/// The response of a page outside the chain, with the user that the page has found and its annotations for the audit log.
+type OwnPage = BoxFuture<'static, (ApiResponse, Option<UserInfo>, Vec<(String, String)>)>;
 
 /// The request chain as a function pointer for the shared state. The future is boxed, as it is moved several
 /// times.
@@ -239,7 +239,10 @@ fn panic_response() -> ApiResponse {
 /// it costs other requests.
 fn own_page(server: &Arc<ApiServerState>, incoming: &mut IncomingRequest) -> Option<OwnPage> {
     let IncomingRequest {
-        origin, link, parts, ..
+        origin,
+        link,
+        parts,
+        body,
     } = incoming;
 
     if !parts.uri.path().starts_with(OWN_PAGES) {
@@ -252,11 +255,11 @@ fn own_page(server: &Arc<ApiServerState>, incoming: &mut IncomingRequest) -> Opt
 
     let page = connect::tunnel::page(server, parts, origin)
         .or_else(|| connect::scheduling::page(server, parts))
+        .map(|page| page.map(|(reply, user)| (reply, user, Vec::new())).boxed())
         .or_else(|| {
             let find_page = server.config.own_pages.as_ref()?;
-            let page = find_page(parts, origin.peer)?;
-            let response =
-                page.map(|OwnPageResponse { status, text, user }| (reply::text(status, text), user));
+            let page = find_page(parts, origin.peer, OwnPageBody(body))?;
+            let response = page.map(|mut answer| (answer.take_reply(), answer.user, answer.annotations));
 
             Some(response.boxed())
         });
@@ -274,7 +277,7 @@ async fn answer_own(
     let IncomingRequest { origin, parts, .. } = incoming;
     let answer = panics::contained("request", parts.uri.path(), page).await;
     let panicked = answer.is_none();
-    let (reply, user) = answer.unwrap_or_else(|| (panic_response(), None));
+    let (reply, user, annotations) = answer.unwrap_or_else(|| (panic_response(), None, Vec::new()));
 
     let info = Arc::new(info::parse(
         parts.method.as_str(),
@@ -290,6 +293,7 @@ async fn answer_own(
         origin.peer,
     );
 
+    record.set_annotations(annotations);
     record.finish(reply, None, panicked).await
 }
 
@@ -498,8 +502,11 @@ async fn authorize_and_serve(
     authorize(context, record).await?;
 
     // A backup or a restore has no time limit.
-    if let Some(operation) = endpoints::operation(context, parts) {
-        return operation.await;
+    if let Some(operation) = endpoints::operation(context, parts, body) {
+        let mut answer = operation.await?;
+        let reply = answer.take_reply();
+        record.set_annotations(answer.annotations);
+        return Ok(reply);
     }
 
     if context.staging.is_some() {

@@ -5,6 +5,7 @@ use crate::filters::authentication::{ExternalAuthenticators, RequestHeaderConfig
 use crate::filters::authorization::AuthorizationWebhooks;
 use crate::remote::{KubeletCredentials, WebhookCredentials};
 use crate::state::options::ServerOptions;
+use crate::state::own_pages::OwnPages;
 use access::Tree;
 use access::authn::AnonymousAuthConfig;
 use access::pki::RenewableCertificate;
@@ -82,7 +83,7 @@ pub struct ApiServerConfig {
     pub has_real_nodes: bool,
     /// Writes the metrics of the other components in this process.
     pub component_metrics: Option<ComponentMetrics>,
-    /// Serves the pages under [`OWN_PAGES`].
+    /// Serves the pages under [`crate::OWN_PAGES`].
     pub own_pages: Option<OwnPages>,
     /// Reports about the cluster that this server is a member of.
     pub host: Option<Arc<dyn EmbeddingProgram>>,
@@ -121,32 +122,6 @@ pub type SchedulingReport = Arc<dyn Fn(&str, &str) -> Option<Tree> + Send + Sync
 
 /// Returns the addresses of all servers.
 pub type AdvertisedAddresses = Arc<dyn Fn() -> Vec<IpAddr> + Send + Sync>;
-
-/// Prefix of the pages of the program that embeds this server. They are no part of the Kubernetes API, and check
-/// credentials and permissions themselves. The audit log records their requests without bodies.
-pub const OWN_PAGES: &str = "/kontiki/";
-
-/// Handles a request for a page under [`OWN_PAGES`], given the address of the client. Returns `None` if there is no such page.
-pub type OwnPages = Arc<
-    dyn Fn(&http::request::Parts, Option<IpAddr>) -> Option<BoxFuture<'static, OwnPageResponse>>
-        + Send
-        + Sync,
->;
-
-/// Marks a request whose user the server has authenticated and authorized. If [`OwnPages`] returns `None`, the server checks
-/// the user and calls it again with this extension.
-#[derive(Clone, Copy)]
-pub struct AuthorizedRequest;
-
-/// The response of a page under [`OWN_PAGES`].
-pub struct OwnPageResponse {
-    /// The HTTP status code.
-    pub status: u16,
-    /// The body.
-    pub text: String,
-    /// The holder of the credential, for the audit log; `None` if it was refused.
-    pub user: Option<access::UserInfo>,
-}
 
 impl ApiServerConfig {
     /// The default configuration: cluster IPs 10.96.0.0/16, port 6443.

@@ -7,6 +7,7 @@
 //! - [`options`] are the parts of the configuration that only a server for tests changes.
 //! - [`saved`] holds the states to which a server for tests can return.
 //! - [`images`] is the interface to the code that distributes images.
+//! - [`own_pages`] is the interface to the pages of the embedding program.
 //! - [`local`] is a client that sends requests to the server in memory.
 //!
 //! Modules whose types are part of [`ApiServerState`] do not import it. They get the values that they need as arguments.
@@ -16,6 +17,7 @@ pub(crate) mod context;
 pub(crate) mod images;
 pub(crate) mod local;
 pub(crate) mod options;
+pub(crate) mod own_pages;
 pub(crate) mod record;
 pub(crate) mod reviewers;
 pub(crate) mod saved;

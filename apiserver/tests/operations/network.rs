@@ -62,13 +62,13 @@ impl Server {
                 .expect("an audit log"),
         );
 
-        config.own_pages = Some(Arc::new(|parts, _| match parts.uri.path() {
+        config.own_pages = Some(Arc::new(|parts, _, _| match parts.uri.path() {
             "/kontiki/keys" => Some(
                 async {
                     OwnPageResponse {
                         status: 200,
                         text: "\"t0p\"".into(),
-                        user: None,
+                        ..OwnPageResponse::default()
                     }
                 }
                 .boxed(),

@@ -16,6 +16,7 @@ use crate::resources::encoding::negotiate::PLAIN;
 use crate::resources::encoding::reply::{self, ApiResponse};
 use crate::resources::status::{ApiError, ApiResult};
 use crate::state::context::RequestContext;
+use crate::state::own_pages::{AuthorizedRequest, OwnPageBody, OwnPageResponse};
 use axum::body::Body;
 use futures::future::BoxFuture;
 use http::request::Parts;
@@ -57,10 +58,11 @@ pub(crate) fn checks_for_itself(context: &RequestContext) -> bool {
 pub(crate) fn operation(
     context: &RequestContext,
     parts: &mut Parts,
-) -> Option<BoxFuture<'static, ApiResult<ApiResponse>>> {
+    body: &mut Option<Body>,
+) -> Option<BoxFuture<'static, ApiResult<OwnPageResponse>>> {
     let pages = name(context).and(context.server.config.own_pages.as_ref())?;
-    parts.extensions.insert(crate::AuthorizedRequest);
-    let page = pages(parts, context.sender.peer)?;
+    parts.extensions.insert(AuthorizedRequest);
+    let page = pages(parts, context.sender.peer, OwnPageBody(body))?;
 
     let allowed = if context.method == http::Method::GET {
         Ok(())
@@ -70,8 +72,7 @@ pub(crate) fn operation(
 
     Some(Box::pin(async move {
         allowed?;
-        let answer = page.await;
-        Ok(reply::text(answer.status, answer.text))
+        Ok(page.await)
     }))
 }
 
