@@ -1,38 +1,24 @@
-//! What `kontiki backup`, `restore` and `status` ask of a running server. Directories are those of the server's host.
+//! What `kontiki backup` and `status` ask of a running server. Directories are those of the server's host.
 //!
-//! A manual backup and a restore first wait for a linearizable read, so that neither starts from a state that no quorum has
-//! confirmed. A restore does not stop other writers. It plans again after a conflict, and only attempts that write nothing
-//! count towards its limit.
+//! A manual backup first waits for a linearizable read, so that it does not start from a state that no quorum has confirmed.
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 use access::seal::Keyring;
-use api_objects::images::PushedImageRecord;
 use command::failure::{Failure, FailureCode};
-use command::machine;
 use jiff::Timestamp;
 use json_tree::{Value, json};
-use raft_store::{Store, View};
-use restore_plan::{NamedBackup, RestoreReportRow};
+use raft_store::{Transaction, View};
 use serde::{Deserialize, Serialize};
 
-use crate::batches::{self, WrittenKeys};
-use crate::earlier::EarlierState;
 use crate::folder::{self, Backup, LoadedState};
 use crate::history::{self, RunningServer};
-use crate::images::{self, ImageKey};
 use crate::moment::RestoreTarget;
+use crate::restore::{ObjectRestore, ServerRestoreRequest, current};
 use crate::schedule::{BackupRunner, BackupSchedule, BackupVerification, LastScheduledRun, SavedImages};
+use crate::selection::RestoreSelection;
 pub use crate::selection::open;
-use crate::selection::{RestoreEffect, RestoreSelection, RestoreSources, RestoreStates, RestoredClaim};
-use crate::writer;
-
-/// The file in the data directory that names the directory of the last `kontiki backup create`.
-const LAST: &str = "backup-directory";
-/// A restore is computed again if one of its objects changes meanwhile.
-const ATTEMPTS_MAX: usize = 20;
+use crate::{default_directory, images, writer};
 
 /// What a command asks a running server to do with its backups.
 #[derive(Debug, Serialize, Deserialize)]
@@ -44,7 +30,8 @@ pub enum BackupRequest {
     Create(PathBuf),
     /// Adds the pushed images to the manual backup with this name, and answers with [`SavedImages`].
     Images(PathBuf, String),
-    /// Restores a namespace or one object while the cluster runs, and answers with a [`RestoreReport`].
+    /// The form of [`ServerRestoreRequest`] that earlier versions know. It restores only the objects, and answers with a
+    /// [`crate::restore::RestoreReport`].
     Restore {
         /// The directory of the backups; by default that of [`BackupReport::directory`].
         from: Option<PathBuf>,
@@ -81,6 +68,9 @@ pub struct BackupReport {
     /// The name of the backup whose archive is being written, if `directory` no longer contains it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lost: Option<String>,
+    /// The ids of the other clusters that have backups in `directory`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub other_clusters: Vec<String>,
     /// Why the schedule cannot save the pushed images.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub images_failure: Option<Failure>,
@@ -89,68 +79,11 @@ pub struct BackupReport {
     pub verification: Option<BackupVerification>,
 }
 
-/// What a restore has written, or what a dry run would write.
-#[derive(Debug, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct RestoreReport {
-    /// The revision of the state from which the objects were taken.
-    pub revision: u64,
-    /// When the restored state was recorded.
-    pub time: Timestamp,
-    /// The revision that it was compared with.
-    pub previous_revision: u64,
-    /// The objects that differ, by `RESOURCE/NAME`.
-    pub objects: BTreeMap<String, RestoreEffect>,
-    /// What the user has to know about the result, such as data that a backup does not contain.
-    pub warnings: Vec<String>,
-    /// The restored claims of built-in volumes.
-    #[serde(default)]
-    pub claims: Vec<RestoredClaim>,
-    /// Set if the request names one backup.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub named: Option<NamedBackup>,
-    /// The revision whose restore undoes this one. It is `previous_revision`, unless deleted claims or the whole selection have
-    /// come back. Then only their data can be taken back, and it is the revision after their return.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub undo_revision: Option<u64>,
-    /// Whether the name of a pushed image gets an earlier image.
-    #[serde(default)]
-    pub replaces_image: bool,
-    /// Whether the restored revision undoes an earlier restore of data.
-    #[serde(default)]
-    pub is_undo: bool,
-    /// The parts that need no operation on volumes.
-    #[serde(default)]
-    pub plan: Vec<RestoreReportRow>,
-}
-
-fn unavailable(error: impl std::fmt::Display) -> Failure {
-    Failure::new(
-        FailureCode::Unavailable,
-        "the cluster did not confirm the request",
-    )
-    .why(error)
-    .fix("see `kontiki status`, and repeat the command")
-}
-
-fn directory(view: &View, data: &Path) -> Option<PathBuf> {
-    let scheduled = BackupSchedule::of(view)
-        .ok()
-        .flatten()
-        .map(|schedule| schedule.directory);
-
-    let last = |dir: &Path| std::fs::read_to_string(dir.join(LAST)).ok().map(PathBuf::from);
-
-    scheduled
-        .or_else(|| last(machine::memory(data)))
-        .or_else(|| last(data))
-}
-
 impl BackupReport {
     /// Lists the backups of the server with this data directory. It blocks.
     pub fn of(backups: &BackupRunner, data: &Path) -> Self {
         let view = backups.store.view();
-        let directory = directory(&view, data);
+        let directory = default_directory::find(&view, data);
         let cluster = folder::cluster_of(&view);
 
         let LastScheduledRun {
@@ -175,7 +108,10 @@ impl BackupReport {
             _ => (Vec::new(), None),
         };
 
-        all.retain(|backup| backup.cluster == cluster);
+        let others = all.extract_if(.., |backup| backup.cluster != cluster);
+        let mut other_clusters: Vec<_> = others.map(|backup| backup.cluster).collect();
+        other_clusters.sort();
+        other_clusters.dedup();
 
         // A backup is removed only after the next one has been written.
         let is_lost = |open: &Backup| {
@@ -205,6 +141,7 @@ impl BackupReport {
             failure,
             unlisted,
             lost,
+            other_clusters,
         }
     }
 }
@@ -232,16 +169,15 @@ impl BackupRequest {
                 };
 
                 let existing = folder::existing(&dir, &folder::cluster_of(seen.state.view()))?;
+
+                if existing.is_empty() {
+                    crate::destination::probe(&dir)?;
+                }
+
                 let lineage = writer::lineage(store, &existing)?;
                 let backup = Backup::begin(&dir, &seen, &RunningServer::of(store).server, lineage)?;
                 backup.save()?;
-
-                if let Err(error) = std::fs::write(
-                    machine::memory(data).join(LAST),
-                    dir.as_os_str().as_encoded_bytes(),
-                ) {
-                    tracing::warn!(%error, "cannot record the directory of the last backup");
-                }
+                default_directory::record(data, &dir);
 
                 Ok(json!(backup))
             }
@@ -255,26 +191,22 @@ impl BackupRequest {
                 selection,
                 dry_run,
             } => {
-                let default = directory(&store.view(), data);
-
-                // The history must have the revision that an earlier command has just printed.
-                current(store)?;
-
-                let earlier = EarlierState::find(
-                    store,
-                    (from.as_deref(), default.as_deref()),
+                let request = ServerRestoreRequest {
+                    id: String::new(),
+                    namespace: selection.namespace,
+                    object: selection.object,
                     at,
-                    &selection.namespace,
-                )?;
+                    from,
+                    volumes: selection.with_data,
+                    into: None,
+                    dry_run,
+                    keys: None,
+                };
 
-                let keyring = Arc::new(read_keyring()?);
-                let mut written = WrittenKeys::default();
+                let restore = ObjectRestore::find(backups, data, &request, read_keyring()?, &|_| {})?;
 
-                match restore(store, (&earlier, &keyring), &selection, dry_run, &mut written) {
-                    Ok(restored) => Ok(json!(restored)),
-                    Err(failure) if written.is_empty() => Err(failure),
-                    Err(failure) => Err(incomplete(&failure, written.len(), &earlier.view)),
-                }
+                // The command of an earlier version requests the operations on the volumes itself.
+                Ok(json!(restore.write(&mut |_| Ok(Transaction::default()))?))
             }
         }
     }
@@ -320,129 +252,4 @@ fn save_images(
     }
 
     Ok(saved)
-}
-
-fn current(store: &Store) -> Result<View, Failure> {
-    tokio::runtime::Handle::current()
-        .block_on(store.linearizable())
-        .map_err(unavailable)
-}
-
-/// Plans and writes until all objects are restored. A later plan leaves alone what an earlier one has written.
-fn restore(
-    store: &Store,
-    (earlier, keyring): (&EarlierState, &Arc<Keyring>),
-    selection: &RestoreSelection,
-    dry_run: bool,
-    written: &mut WrittenKeys,
-) -> Result<RestoreReport, Failure> {
-    let then = &earlier.view;
-    let mut first = None::<RestoreReport>;
-    let mut attempts = 0;
-    let revision = then.revision().0;
-
-    while attempts < ATTEMPTS_MAX {
-        let now = current(store)?;
-
-        let states = RestoreStates {
-            now: &now,
-            then,
-            open: &|object| open(object, Some(keyring)),
-        };
-
-        let backup_of =
-            |record: &PushedImageRecord| earlier.backup_of(record, &|| ImageKey::in_state(&now, states.open));
-
-        let sources = RestoreSources {
-            moment: earlier.moment,
-            server_history: store,
-            backup_of: &backup_of,
-        };
-
-        let plan = selection.plan(states, &sources, keyring)?;
-
-        let replaces = plan
-            .effects
-            .values()
-            .any(|effect| matches!(effect, RestoreEffect::Updated | RestoreEffect::Deleted));
-
-        let of_objects = earlier.state.part(replaces.then(|| now.revision().0));
-        let objects = plan.effects;
-        let warnings = plan.warnings;
-        let before = written.len();
-
-        let restored = match first.take().filter(|_| before > 0) {
-            Some(first) => RestoreReport {
-                objects: objects.into_iter().chain(first.objects).collect(),
-                ..first
-            },
-            None => RestoreReport {
-                revision,
-                time: earlier.state.time,
-                previous_revision: now.revision().0,
-                objects,
-                warnings,
-                claims: plan.claims,
-                named: earlier.moment.named,
-                is_undo: plan.is_undo,
-                replaces_image: plan.replaces_image,
-                plan: [of_objects].into_iter().chain(plan.parts).collect(),
-                undo_revision: (!dry_run && !plan.creates_scope).then(|| now.revision().0),
-            },
-        };
-
-        if dry_run {
-            return Ok(restored);
-        }
-
-        let writing = batches::write(store, plan.transaction, states, written);
-
-        if tokio::runtime::Handle::current()
-            .block_on(writing)
-            .map_err(unavailable)?
-        {
-            tracing::info!(?selection, revision, objects = written.len(), "restored objects");
-
-            let afterwards = || {
-                current(store)
-                    .ok()
-                    .filter(|_| selection.with_data)
-                    .map(|view| view.revision().0)
-            };
-
-            return Ok(RestoreReport {
-                undo_revision: restored.undo_revision.or_else(afterwards),
-                ..restored
-            });
-        }
-
-        first = Some(restored);
-        attempts = if written.len() > before { 0 } else { attempts + 1 };
-    }
-
-    Err(Failure::new(FailureCode::Conflict, "nothing was restored")
-        .why("the objects keep changing")
-        .fix("stop their writer, and repeat the command"))
-}
-
-/// A failure between the transactions of a large restore.
-fn incomplete(failure: &Failure, objects: usize, then: &View) -> Failure {
-    let code = if failure.code() == FailureCode::Unavailable as u8 {
-        FailureCode::Unavailable
-    } else {
-        FailureCode::Conflict
-    };
-
-    let summary = failure.summary();
-
-    let why = summary
-        .trim_start_matches("nothing was restored: ")
-        .trim_end_matches(": nothing was restored");
-
-    Failure::new(code, format!("the restore is incomplete after {objects} objects"))
-        .why(why)
-        .fix(format!(
-            "correct that, and repeat the command with --at rev:{}",
-            then.revision()
-        ))
 }
