@@ -45,7 +45,7 @@ pub struct VolumeOpsContext {
     /// The directory with the store.
     pub(crate) server_dir: Arc<Path>,
     keyring: Arc<Keyring>,
-    /// The password of the original's backups, while the first server of a copy restores the volumes.
+    /// The password of another cluster's backups, such as while the first server of a copy restores the volumes.
     original_password: Arc<Mutex<Option<String>>>,
     is_live: ServerLiveness,
     /// It starts with the first event.
@@ -99,6 +99,19 @@ impl VolumeOpsContext {
 
     pub(crate) fn set_original_password(&self, password: Option<String>) {
         *self.original_password.lock().expect("no holder panics") = password;
+    }
+
+    /// A context whose reads of backups use the password of another cluster. It shares everything else.
+    pub(crate) fn with_password(&self, password: String) -> Self {
+        Self {
+            original_password: Arc::new(Mutex::new(Some(password))),
+            ..self.clone()
+        }
+    }
+
+    /// The encryption keys of this server.
+    pub(crate) fn keyring(&self) -> &Keyring {
+        &self.keyring
     }
 
     /// The objects as this server has them now.

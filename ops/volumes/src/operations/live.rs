@@ -23,6 +23,7 @@ use tokio::sync::Notify;
 use volume_data::volume_commands::{ResticSnapshot, TargetDataset, VolumeCommand, VolumeCommandOutcome};
 
 use super::environment::{EnvFuture, OperationEnv};
+use super::foreign_password;
 use super::objects::{self, CONFIG_MAPS, ConditionalWrite, ObjectLookup, WriteEffect};
 use super::plan::pods::PodDeletion;
 use super::record::NAMESPACE;
@@ -80,7 +81,11 @@ impl LiveOperationEnv {
         }
     }
 
-    fn transaction(&self, writes: Vec<ConditionalWrite>, term: Option<u64>) -> Result<Transaction, Failure> {
+    pub(super) fn transaction(
+        &self,
+        writes: Vec<ConditionalWrite>,
+        term: Option<u64>,
+    ) -> Result<Transaction, Failure> {
         let now = Timestamp::now();
         let name = Arc::<str>::from("kontiki-volumes");
 
@@ -258,7 +263,10 @@ impl OperationEnv for LiveOperationEnv {
         destination: &'a Path,
         volume: &'a VolumeName,
     ) -> EnvFuture<'a, Vec<ResticSnapshot>> {
-        backups::snapshots(&self.context, destination, volume)
+        Box::pin(async move {
+            let context = foreign_password::context_for(&self.context, destination, volume)?;
+            backups::snapshots(&context, destination, volume).await
+        })
     }
 
     fn restore<'a>(
@@ -267,7 +275,10 @@ impl OperationEnv for LiveOperationEnv {
         to: (&'a str, TargetDataset),
         progress: OnProgress<'a>,
     ) -> EnvFuture<'a, VolumeCommandOutcome> {
-        backups::restore(&self.context, source, to.0, to.1, progress)
+        Box::pin(async move {
+            let context = foreign_password::context_for(&self.context, &source.destination, &source.volume)?;
+            backups::restore(&context, source, to.0, to.1, progress).await
+        })
     }
 
     fn back_up<'a>(
