@@ -11,6 +11,7 @@ use access::tokens::ServiceAccountSigner;
 use apiserver::signing::ServerNames;
 use apiserver::{ApiServer, ApiServerConfig, KubeletCredentials, ServingTls};
 use command::failure::{Failure, FailureContext};
+use kontiki_backup::restore::PendingRestore;
 use kontiki_backup::schedule::BackupRunner;
 use kontiki_cluster::advertising::EndpointAdvertiser;
 use kontiki_cluster::config::cluster::ClusterSettings;
@@ -40,6 +41,8 @@ pub(super) struct PreparedServer {
     pub(super) reporter: HealthReporter,
     /// The encryption keys of a member of a cluster, with the requests about them.
     pub(super) keys: Option<(ServerKeys, mpsc::Receiver<PendingKeyRequest>)>,
+    /// The restores that clients of a member request.
+    pub(super) restores: Option<mpsc::Receiver<PendingRestore>>,
     pub(super) peers: Option<ClusterPeers>,
     /// Ends the connections to other servers.
     pub(super) peering: CancellationToken,
@@ -125,6 +128,7 @@ impl PreparedServer {
         api_config.advertised = advertising.addresses();
         let backups = super::disks::backups(&config, &store);
         let (ask_keys, requests) = mpsc::channel(1);
+        let (ask_restore, restores) = mpsc::channel(1);
         let peering = CancellationToken::new();
         let mut server_token = None;
         peers.as_ref().map_or(Ok(()), ClusterPeers::keep)?;
@@ -136,8 +140,13 @@ impl PreparedServer {
             peers.serve(&store, &peering)?;
             peers.admitted(&store).await?;
 
-            let (pages, accepted) =
-                peers.pages(&material.authority, backups.clone(), ask_keys, reporter.page())?;
+            let (pages, accepted) = peers.pages(
+                &material.authority,
+                backups.clone(),
+                ask_keys,
+                ask_restore,
+                reporter.page(),
+            )?;
 
             api_config.own_pages = Some(pages);
             server_token = Some(accepted);
@@ -150,6 +159,7 @@ impl PreparedServer {
 
         Ok(Self {
             keys: keys.filter(|_| peers.is_some()).map(|keys| (keys, requests)),
+            restores: Some(restores),
             config,
             cluster,
             material,

@@ -13,6 +13,7 @@ pub mod members;
 mod moving;
 mod pages;
 mod requests;
+mod restore;
 mod retransmits;
 mod token_client;
 mod upgrade;
@@ -43,6 +44,7 @@ pub use join::JoinClient;
 use links::PeerLinks;
 pub use members::{ListedMember, MemberList, MemberRole, MembersClient};
 pub use pages::StatusPage;
+pub use restore::RestoreCallError;
 pub use token_client::server_of;
 
 /// The file that contains this server's number.
@@ -300,6 +302,10 @@ impl ClusterPeers {
             None => self.introduced.clone().unwrap_or_default(),
         };
 
+        if let Ok(bound) = self.config.listener.local_addr() {
+            crate::shared_address::check_members(&known, bound, self.config.address.ip())?;
+        }
+
         self.request_admission(known).await
     }
 
@@ -461,6 +467,7 @@ impl ClusterPeers {
         authority: &CertificateAuthority,
         backups: BackupRunner,
         keys: tokio::sync::mpsc::Sender<crate::keys::rotation::PendingKeyRequest>,
+        restores: tokio::sync::mpsc::Sender<kontiki_backup::restore::PendingRestore>,
         status: StatusPage,
     ) -> Result<(OwnPages, AcceptedToken), Failure> {
         let token = JoinToken::load_or_create(&self.dir.join(server_token::FILE), authority)
@@ -473,6 +480,7 @@ impl ClusterPeers {
             self.dir.clone(),
             backups,
             keys,
+            restores,
             (self.contacts.clone(), status),
         );
 

@@ -16,11 +16,13 @@ use apiserver::{AuthorizedRequest, OwnPageResponse, OwnPages};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use http::Method;
+use kontiki_backup::restore::PendingRestore;
 use kontiki_backup::schedule::BackupRunner;
 use raft_store::{MemberId, MembershipError, Store};
 use tokio::time::Instant;
 
 use super::contacts::PeerContacts;
+use super::restore::{self, RestoreEndpoint};
 use super::{enrolment, join, members, requests, upgrade};
 use crate::invitation::InvitationUse;
 use crate::keys::rotation::PendingKeyRequest;
@@ -42,9 +44,11 @@ pub(super) fn pages(
     dir: PathBuf,
     backups: BackupRunner,
     keys: tokio::sync::mpsc::Sender<PendingKeyRequest>,
+    restores: tokio::sync::mpsc::Sender<PendingRestore>,
     (contacts, status): (Arc<PeerContacts>, StatusPage),
 ) -> OwnPages {
     let pages = Arc::new(AdminPages {
+        restores: RestoreEndpoint::new(dir.clone(), restores),
         token,
         dir,
         backups,
@@ -54,7 +58,7 @@ pub(super) fn pages(
         refusal_logged: Mutex::default(),
     });
 
-    Arc::new(move |parts, peer| {
+    Arc::new(move |parts, peer, body| {
         let page = AdminPage::of(&parts.method, parts.uri.path())?;
 
         let shown = match authn::bearer(&parts.headers) {
@@ -78,13 +82,31 @@ pub(super) fn pages(
         let pages = pages.clone();
         let query = parts.uri.query().unwrap_or_default().to_owned();
 
+        // The body is read only for a client that may restore. Any other one is refused below.
+        if page == AdminPage::Restore && (is_authorized || pages.token.is(&shown)) {
+            let body = body.read();
+            let user = (!is_authorized).then(|| UserInfo::authenticated(JOIN_USER, &[]));
+
+            let answer = async move {
+                let response = pages.restores.execute(body.await.as_deref()).await;
+                OwnPageResponse { user, ..response }
+            };
+
+            return Some(answer.boxed());
+        }
+
         let answer = async move {
             let ((status, text), user) = match is_authorized {
                 true => (pages.content(page, &query).await, None),
                 false => pages.answer(page, (&shown, peer), &query).await,
             };
 
-            OwnPageResponse { status, text, user }
+            OwnPageResponse {
+                status,
+                text,
+                user,
+                ..OwnPageResponse::default()
+            }
         };
 
         Some(answer.boxed())
@@ -96,6 +118,7 @@ struct AdminPages {
     dir: PathBuf,
     backups: BackupRunner,
     keys: tokio::sync::mpsc::Sender<PendingKeyRequest>,
+    restores: RestoreEndpoint,
     contacts: Arc<PeerContacts>,
     status: StatusPage,
     /// When the last unknown token was logged.
@@ -146,6 +169,9 @@ impl AdminPages {
 
         match page {
             AdminPage::Backups => requests::backups(query, self.backups.clone(), self.dir.clone()).await,
+            // A token that was replaced during this request.
+            AdminPage::Restore => refusal(),
+            AdminPage::RestoreProgress => self.restores.progress(query),
             AdminPage::Keys => requests::keys(query, self.keys.clone()).await,
             AdminPage::Join => join::page(&self.dir, store, query),
             AdminPage::Witness => enrolment::page(&self.dir, store, query),
@@ -237,6 +263,8 @@ fn refusal() -> (u16, String) {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum AdminPage {
     Backups,
+    Restore,
+    RestoreProgress,
     Keys,
     Join,
     Witness,
@@ -257,6 +285,8 @@ impl AdminPage {
 
         match (method, path, member) {
             (&Method::POST, requests::BACKUPS, _) => Some(Self::Backups),
+            (&Method::POST, restore::PATH, _) => Some(Self::Restore),
+            (&Method::GET, restore::PATH, _) => Some(Self::RestoreProgress),
             (&Method::POST, requests::KEYS, _) => Some(Self::Keys),
             (&Method::POST, join::PATH, _) => Some(Self::Join),
             (&Method::POST, enrolment::PATH, _) => Some(Self::Witness),

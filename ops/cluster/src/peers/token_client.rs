@@ -9,7 +9,7 @@ use std::time::Duration;
 use access::pki::{JoinToken, PkiError, connect_error};
 use command::failure::{Failure, FailureCode};
 use http::{Method, Request, StatusCode, header};
-use http_body_util::{BodyExt as _, Empty, Limited};
+use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::body::Bytes;
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
@@ -76,7 +76,8 @@ impl TokenClient {
         let mut told = String::new();
 
         loop {
-            let attempt = tokio::time::timeout(ATTEMPT_MAX.min(within), self.attempt(method, path)).await;
+            let attempt =
+                tokio::time::timeout(ATTEMPT_MAX.min(within), self.attempt(method, path, Bytes::new())).await;
             let has_answered = matches!(attempt, Ok(Ok(_)));
 
             let why = match attempt {
@@ -138,18 +139,21 @@ impl TokenClient {
         }
     }
 
-    /// Posts a request that may take long, and does not repeat it.
-    pub(super) async fn ask_once(&self, path: &str) -> Result<Bytes, Failure> {
-        match self.attempt(&Method::POST, path).await {
-            Ok((StatusCode::OK, body)) => Ok(body),
-            Ok((status, body)) => Err(refusal(&self.server, status, &body)),
-            Err(error) => Err(Failure::new(
+    /// Sends a request that may take long, and does not repeat it. Returns the status and the body of any response.
+    pub(super) async fn send(
+        &self,
+        method: &Method,
+        path: &str,
+        body: Bytes,
+    ) -> Result<(StatusCode, Bytes), Failure> {
+        self.attempt(method, path, body).await.map_err(|error| {
+            Failure::new(
                 FailureCode::Unavailable,
                 format!("{} does not answer", self.server),
             )
             .why(error)
-            .fix("start the server, or name it with --server")),
-        }
+            .fix("start the server, or name it with --server")
+        })
     }
 
     /// Requests a page that may take long, and does not repeat the request. `None` if the server refuses the token for it.
@@ -161,7 +165,7 @@ impl TokenClient {
 
         let fix = "see its log, or ask another server with --server";
 
-        match tokio::time::timeout(within, self.attempt(&Method::GET, path)).await {
+        match tokio::time::timeout(within, self.attempt(&Method::GET, path, Bytes::new())).await {
             Ok(Ok((StatusCode::OK, body))) => Ok(Some(body)),
             Ok(Ok((StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN, _))) => Ok(None),
             Ok(Ok((status, body))) => Err(silent
@@ -174,7 +178,12 @@ impl TokenClient {
         }
     }
 
-    async fn attempt(&self, method: &Method, path: &str) -> Result<(StatusCode, Bytes), AttemptError> {
+    async fn attempt(
+        &self,
+        method: &Method,
+        path: &str,
+        body: Bytes,
+    ) -> Result<(StatusCode, Bytes), AttemptError> {
         let tcp = dialer::connect(&self.server).await?;
 
         let host = self
@@ -196,7 +205,7 @@ impl TokenClient {
             .uri(path)
             .header(header::HOST, &self.server)
             .header(header::AUTHORIZATION, format!("Bearer {}", self.token))
-            .body(Empty::<Bytes>::new())?;
+            .body(Full::new(body))?;
 
         let answer = sender.send_request(request).await?;
         let status = answer.status();
@@ -206,7 +215,7 @@ impl TokenClient {
 }
 
 /// The failure for a response to a request that is not repeated.
-fn refusal(server: &str, status: StatusCode, body: &[u8]) -> Failure {
+pub(super) fn refusal(server: &str, status: StatusCode, body: &[u8]) -> Failure {
     if status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS {
         return Failure::new(
             FailureCode::Unavailable,

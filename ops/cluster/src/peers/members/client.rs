@@ -9,7 +9,7 @@ use json_tree::Value;
 use kube::client::Body;
 
 use crate::kubeconfig::KubeconfigClient;
-use crate::peers::token_client::TokenClient;
+use crate::peers::token_client::{TokenClient, refusal};
 
 const RETRY_PAUSE: Duration = Duration::from_millis(300);
 
@@ -29,7 +29,7 @@ impl AdminClient {
         let deadline = tokio::time::Instant::now() + within;
 
         loop {
-            let (status, body) = attempt(remote, method, path, Some(within)).await?;
+            let (status, body) = attempt(remote, method, path, Bytes::new(), Some(within)).await?;
 
             if status != StatusCode::SERVICE_UNAVAILABLE || tokio::time::Instant::now() >= deadline {
                 return accepted(remote.server(), status, body);
@@ -41,12 +41,29 @@ impl AdminClient {
 
     /// Posts a request that may take long, and does not repeat it.
     pub(crate) async fn ask_once(&self, path: &str) -> Result<Bytes, Failure> {
+        let (status, body) = self.send(&Method::POST, path, Bytes::new()).await?;
+        self.accepted(status, body)
+    }
+
+    /// Sends a request once and without a time limit. Returns the status and the body of any response.
+    pub(crate) async fn send(
+        &self,
+        method: &Method,
+        path: &str,
+        body: Bytes,
+    ) -> Result<(StatusCode, Bytes), Failure> {
         match self {
-            Self::Token(client) => client.ask_once(path).await,
-            Self::User(remote) => {
-                let (status, body) = attempt(remote, &Method::POST, path, None).await?;
-                accepted(remote.server(), status, body)
-            }
+            Self::Token(client) => client.send(method, path, body).await,
+            Self::User(remote) => attempt(remote, method, path, body, None).await,
+        }
+    }
+
+    /// The body of a successful response, or else the failure that the response means.
+    pub(crate) fn accepted(&self, status: StatusCode, body: Bytes) -> Result<Bytes, Failure> {
+        match self {
+            Self::Token(_) if status == StatusCode::OK => Ok(body),
+            Self::Token(client) => Err(refusal(client.server(), status, &body)),
+            Self::User(remote) => accepted(remote.server(), status, body),
         }
     }
 }
@@ -55,6 +72,7 @@ async fn attempt(
     remote: &KubeconfigClient,
     method: &Method,
     path: &str,
+    body: Bytes,
     within: Option<Duration>,
 ) -> Result<(StatusCode, Bytes), Failure> {
     // A load balancer may lead the next attempt to another server.
@@ -65,7 +83,7 @@ async fn attempt(
 
     let answer = remote
         .ask(
-            request.body(Body::empty()).step("cannot encode the request")?,
+            request.body(Body::from(body)).step("cannot encode the request")?,
             within,
         )
         .await?;
