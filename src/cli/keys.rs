@@ -7,6 +7,7 @@ use access::seal::Keyring;
 use command::failure::{Failure, FailureCode, FailureContext, with_causes};
 use command::private_file::write_private;
 use kontiki_backup::request::open;
+use kontiki_backup::restore::BackupKeys;
 use kontiki_cluster::config::cluster::{self, ClusterSettings};
 use kontiki_cluster::keys::file::KeyFile;
 use kontiki_volumes::backups::RepositoryPassword;
@@ -28,6 +29,20 @@ const SUCCESSION: &str = "pki/succession.json";
 /// The password of the backups of volumes, for restic. Kontiki also finds it in the backups of the objects.
 const VOLUME_PASSWORD: &str = "volumePassword";
 
+/// The first start of a server generates the key that signs tokens after the others, while it already answers.
+fn await_token_key(dir: &Path) {
+    const POLLS_MAX: usize = 300;
+    const POLL_EVERY: std::time::Duration = std::time::Duration::from_millis(100);
+
+    for _ in 0..POLLS_MAX {
+        if !dir.join("pki/ca.key").exists() || dir.join("pki/service-account.key").exists() {
+            return;
+        }
+
+        std::thread::sleep(POLL_EVERY);
+    }
+}
+
 /// The contents of [`FILES`] by name.
 pub(super) struct ExportedKeys(BTreeMap<String, String>);
 
@@ -39,6 +54,7 @@ impl ExportedKeys {
         to: &Path,
         password: impl FnOnce() -> Option<RepositoryPassword>,
     ) -> Result<(), Failure> {
+        await_token_key(dir);
         let mut files = BTreeMap::new();
 
         for name in FILES.into_iter().filter(|name| *name != cluster::FILE) {
@@ -121,6 +137,15 @@ impl ExportedKeys {
 
     pub(super) fn keyring(&self) -> Result<Keyring, Failure> {
         Ok(KeyFile::unlock(&self.0[FILES[0]], None)?.keyring)
+    }
+
+    /// What a running server needs to read the backups of this cluster.
+    pub(super) fn for_server(&self) -> Result<BackupKeys, Failure> {
+        Ok(BackupKeys {
+            keyring: self.keyring()?.to_text(),
+            authority: self.0["pki/ca.crt"].clone(),
+            volume_password: self.0.get(VOLUME_PASSWORD).cloned(),
+        })
     }
 
     /// Checks that all objects of a state can be decoded.

@@ -1,6 +1,7 @@
 //! `kontiki restore`: an object or a namespace in a running cluster, or a lost cluster into a new data directory.
 
 mod report;
+mod running;
 
 use std::path::{Path, PathBuf};
 
@@ -14,19 +15,19 @@ use jiff::SignedDuration;
 use json_tree::json;
 use kontiki_backup::folder::LoadedState;
 use kontiki_backup::moment::RestoreTarget;
-use kontiki_backup::request::{BackupReport, BackupRequest, RestoreReport};
-use kontiki_backup::selection::{RestoreEffect, RestoreSelection};
+use kontiki_backup::restore::{RestoreReport, ServerRestoreRequest, ServerRestoreResponse};
+use kontiki_backup::selection::RestoreEffect;
 use kontiki_cluster::data_dir;
 use kontiki_cluster::peers::FOUNDER;
 use kontiki_cluster::rehearsal::effects;
 use kontiki_volumes::inventory::BuiltInVolume;
 use kontiki_volumes::operations::objects::{CLAIMS, VOLUMES};
-use kontiki_volumes::operations::record::{self, DataSearch, OperationRecord};
 use kontiki_volumes::operations::restored::RestoredClusterMarker;
 
 use super::backup::{CommandOutput, directory};
+use super::keys::ExportedKeys;
 use super::member::{ConnectionFlags, OutputFormat};
-use super::rehearsal::{BackupState, CopyVolumesFlag, destination, listed};
+use super::rehearsal::{BackupState, CopyVolumesFlag, listed};
 use super::server_dir::create_server_dir;
 use super::{parts, volume};
 use report::report;
@@ -54,8 +55,8 @@ pub(super) struct RestoreArgs {
     /// Create a copy for a rehearsal, with its own credentials and without the schedule, the addresses and the storage of the original.
     #[arg(long, conflicts_with_all = ["object", "namespace"], requires = "cluster")]
     copy: bool,
-    /// The file from `kontiki backup export-keys`.
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["object", "namespace"])]
+    /// The file from `kontiki backup export-keys`. With a namespace or an object, it selects the backups of another cluster.
+    #[arg(long, value_name = "FILE")]
     keys: Option<PathBuf>,
     /// A time, "10m ago", rev:NUMBER, or latest.
     #[arg(long, value_name = "WHEN")]
@@ -103,17 +104,9 @@ impl RestoreArgs {
         }
 
         match (&self.from, &self.keys) {
-            (Some(from), Some(keys)) => self.print(self.whole(from, keys)?),
-            _ if self.volumes => run(self.with_data(progress)),
-            _ => run(self.objects()).and_then(|restored| {
-                let text = [report(&restored)]
-                    .into_iter()
-                    .chain(parts::text(&restored.plan))
-                    .collect::<Vec<_>>()
-                    .join("\n");
-
-                self.print(self.with_undo((json!(restored), text), &restored, false))
-            }),
+            (Some(from), Some(keys)) if self.cluster => self.print(self.whole(from, keys, progress)?),
+            _ if self.volumes => run(self.with_data(self.request()?, progress)),
+            _ => run(self.objects(self.request()?, progress)),
         }
     }
 
@@ -170,72 +163,54 @@ impl RestoreArgs {
         self.namespace.as_deref().unwrap_or("default")
     }
 
-    async fn objects(&self) -> Result<RestoreReport, Failure> {
-        let selection = RestoreSelection {
+    /// The request for a running server. It blocks while a provider unwraps the keys.
+    fn request(&self) -> Result<ServerRestoreRequest, Failure> {
+        let read_keys = |path| ExportedKeys::read(path)?.for_server();
+
+        let request = ServerRestoreRequest {
+            id: volume::VolumeSession::new_id(),
             namespace: self.namespace().to_owned(),
             object: self.object.clone(),
-            with_data: self.volumes,
-        };
-
-        let dry_run = self.dry_run || self.into.is_some();
-
-        let request = BackupRequest::Restore {
-            from: self.from.clone(),
             at: self.at,
-            selection,
-            dry_run,
+            from: self.from.clone(),
+            volumes: self.volumes,
+            into: self.into.clone(),
+            dry_run: self.dry_run,
+            keys: self.keys.as_deref().map(read_keys).transpose()?,
         };
 
-        self.connection.members()?.backups(&request).await
+        request.check()?;
+        Ok(request)
     }
 
-    /// Restores the objects and then the data, and prints what was done also if a volume has failed.
-    async fn with_data(&self, progress: &ProgressReporter) -> Result<(), Failure> {
-        if self
-            .object
-            .as_ref()
-            .is_some_and(|(resource, _)| resource != CLAIMS)
-        {
-            return Err(Failure::new(
-                FailureCode::Usage,
-                "--volumes restores a claim, a namespace or a cluster",
-            )
-            .fix("name the claim as pvc/NAME, or only its namespace"));
-        }
+    async fn objects(
+        &self,
+        request: ServerRestoreRequest,
+        progress: &ProgressReporter,
+    ) -> Result<(), Failure> {
+        let members = self.connection.members()?;
+        let restored = running::send(&members, &request, None, progress).await?.objects;
 
-        let session = volume::VolumeSession::begin(&self.connection, progress).await?;
+        let mut lines = vec![report(&restored)];
+        lines.extend(parts::text(&restored.plan));
+        self.print(self.with_undo((json!(restored), lines.join("\n")), &restored, false))
+    }
 
-        // The servers know the destination of a schedule.
-        let destination = match &self.from {
-            Some(from) => Some(destination(from)),
-            None => {
-                let BackupReport {
-                    schedule, directory, ..
-                } = self.connection.members()?.backups(&BackupRequest::Report).await?;
+    /// Restores the objects and the data, and prints what was done also if a volume has failed.
+    async fn with_data(
+        &self,
+        request: ServerRestoreRequest,
+        progress: &ProgressReporter,
+    ) -> Result<(), Failure> {
+        let session = volume::VolumeSession::begin(&self.connection, progress)
+            .await?
+            .with_id(&request.id);
+        let members = self.connection.members()?;
 
-                directory.filter(|_| schedule.is_none())
-            }
-        };
-
-        let restored = self.objects().await?;
-        let moment = self.at.for_plan(restored.time, restored.named);
-
-        let search = DataSearch {
-            destination,
-            undo_revision: restored.undo_revision,
-            ..DataSearch::default()
-        };
-
-        let request = record::OperationRequest::Restore(record::RestoreParams {
-            moment,
-            cluster: None,
-            search,
-        });
-
-        let request = OperationRecord {
-            is_dry_run: self.dry_run,
-            ..OperationRecord::new(request, self.namespace(), [])
-        };
+        let ServerRestoreResponse {
+            objects: restored,
+            data,
+        } = running::send(&members, &request, Some(&session), progress).await?;
 
         let ended = match (&self.object, restored.claims.first()) {
             (Some((_, name)), None) => Err(Failure::new(
@@ -243,7 +218,7 @@ impl RestoreArgs {
                 format!("the claim {name} had no volume then"),
             )
             .fix("choose another time with --at; the claims of ephemeral volumes are not restored")),
-            _ => session.restore(request, &restored, self.into.as_deref()).await,
+            _ => session.follow_data(&request, data).await,
         };
 
         let mut json = json!(restored);
@@ -276,7 +251,7 @@ impl RestoreArgs {
     }
 
     /// Creates the data of a first server.
-    fn whole(&self, from: &Path, keys: &Path) -> CommandOutput {
+    fn whole(&self, from: &Path, keys: &Path, progress: &ProgressReporter) -> CommandOutput {
         let dir = self.connection.new_server_dir()?.join("server");
 
         if dir.exists() && !self.dry_run {
@@ -297,12 +272,12 @@ impl RestoreArgs {
             );
         }
 
-        let source = BackupState::read(from, self.at, Some(keys))?;
+        let source = BackupState::load(from, self.at, Some(keys), progress)?;
 
         let output = if self.copy {
             self.as_copy(&source, &dir)
         } else {
-            self.as_original(&source, &dir)
+            self.as_original(&source, &dir, progress)
         }?;
 
         dir.parent()
@@ -312,7 +287,7 @@ impl RestoreArgs {
         Ok(output)
     }
 
-    fn as_original(&self, source: &BackupState, dir: &Path) -> CommandOutput {
+    fn as_original(&self, source: &BackupState, dir: &Path, progress: &ProgressReporter) -> CommandOutput {
         let BackupState {
             loaded: LoadedState { state, time },
             highest,
@@ -326,7 +301,8 @@ impl RestoreArgs {
         let wait = self.wait_for_nodes.unwrap_or(NODE_WAIT);
         let mut warnings = effects(source.original());
         let plan = source.plan(self.volumes.then(|| source.volume_restore(wait)).as_ref())?;
-        warnings.extend(source.revived().into_iter().chain(plan.warnings.iter().cloned()));
+        warnings.extend(source.revivals(progress));
+        warnings.extend(plan.warnings.iter().cloned());
         warnings.push(SAME_CLUSTER.to_owned());
 
         let mut text = format!(

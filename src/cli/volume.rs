@@ -178,9 +178,7 @@ pub(super) async fn back_up(
         ..OperationRecord::new(record::OperationRequest::Backup(backup), "", [])
     };
 
-    let created = session
-        .create(session.grouped(&request, claims, &[]).await?)
-        .await?;
+    let created = session.create(session.grouped(&request, claims).await?).await?;
 
     let mut ended = session.follow(&created).await?;
 
@@ -229,9 +227,7 @@ impl VolumeOperationFlags {
             ..OperationRecord::new(request, "", [])
         };
 
-        let created = session
-            .create(session.grouped(&request, claims, &[]).await?)
-            .await?;
+        let created = session.create(session.grouped(&request, claims).await?).await?;
 
         let mut ended = if self.no_wait {
             OperationResults::of(created)

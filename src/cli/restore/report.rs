@@ -1,6 +1,6 @@
 //! The text of a restore's report.
 
-use kontiki_backup::request::RestoreReport;
+use kontiki_backup::restore::RestoreReport;
 use kontiki_backup::selection::RestoreEffect;
 
 use crate::cli::table::safe;

@@ -7,6 +7,7 @@ use json_tree::{Value, json};
 use kontiki_volumes::operations::record::{
     ClaimEntry, DataOrigin, OperationKind, OperationPhase, OperationRecord, StoredOperation,
 };
+use kontiki_volumes::operations::restore::OF_OBJECTS;
 use restore_plan::{DataChoice, RestoreReportRow};
 
 use crate::cli::table::{safe, size};
@@ -215,11 +216,12 @@ impl OperationResults {
     }
 
     pub(super) fn result_of_cancel(&self) -> Result<(), Failure> {
-        match self
-            .operations
-            .iter()
-            .find(|one| one.record.phase == OperationPhase::Done)
-        {
+        let is_alone = self.operations.len() == 1;
+        let is_done = |one: &&StoredOperation| {
+            one.record.phase == OperationPhase::Done && (is_alone || !is_of_objects(one))
+        };
+
+        match self.operations.iter().find(is_done) {
             Some(done) => Err(Failure::new(
                 FailureCode::Conflict,
                 format!("cannot cancel the operation {}", done.id),
@@ -228,6 +230,11 @@ impl OperationResults {
             None => Ok(()),
         }
     }
+}
+
+/// Whether this is the part of a restore that loads and writes the objects.
+pub(super) fn is_of_objects(operation: &StoredOperation) -> bool {
+    operation.record.kind() == OperationKind::Restore && operation.id.ends_with(OF_OBJECTS)
 }
 
 fn is_replaced(claim: &ClaimEntry) -> bool {
@@ -248,9 +255,11 @@ pub(super) fn state(operations: &[StoredOperation]) -> String {
         )
     };
 
-    let Some(StoredOperation { id, record, .. }) = operations.iter().min_by_key(rank) else {
+    let Some(operation) = operations.iter().min_by_key(rank) else {
         return String::new();
     };
+
+    let StoredOperation { id, record, .. } = operation;
 
     let bytes = size(&record.progress.bytes.into());
     let total = size(&record.progress.total.into());
@@ -258,6 +267,10 @@ pub(super) fn state(operations: &[StoredOperation]) -> String {
     let doing = match record.phase {
         OperationPhase::Pending if record.message.is_empty() => "waiting".to_owned(),
         OperationPhase::Pending => record.message.clone(),
+        OperationPhase::Copying if is_of_objects(operation) && record.message.is_empty() => {
+            "restoring the objects".to_owned()
+        }
+        OperationPhase::Copying if is_of_objects(operation) => record.message.clone(),
         OperationPhase::Copying if record.progress.total == 0 => format!("copying, {bytes}"),
         OperationPhase::Copying => format!("copying, {bytes} of {total}"),
         OperationPhase::Stopping => "stopping the pods".to_owned(),
@@ -277,7 +290,8 @@ pub(super) fn state(operations: &[StoredOperation]) -> String {
     format!("operation {id}{count}: {doing}")
 }
 
-fn lines(StoredOperation { id, record, .. }: &StoredOperation, now: Timestamp) -> Vec<String> {
+fn lines(operation: &StoredOperation, now: Timestamp) -> Vec<String> {
+    let StoredOperation { id, record, .. } = operation;
     let label = |name: &str| format!("{}/{name}", record.namespace);
 
     let all = record
@@ -288,6 +302,15 @@ fn lines(StoredOperation { id, record, .. }: &StoredOperation, now: Timestamp) -
         .join(", ");
 
     let mut lines = match record.phase {
+        OperationPhase::Done if is_of_objects(operation) => {
+            vec![format!("the objects in {} are restored", record.namespace)]
+        }
+        OperationPhase::Failed | OperationPhase::Cancelled if is_of_objects(operation) => {
+            vec![format!(
+                "! the restore in {} has ended before its objects were complete, and has changed no volume",
+                record.namespace
+            )]
+        }
         OperationPhase::Done => record
             .claims
             .iter()

@@ -18,10 +18,11 @@ use kontiki_volumes::operations::record::{
     CANCEL, FOLLOWED, LABEL, NAMESPACE, OF_CLUSTER, OperationKind, OperationPhase, OperationRecord,
     StoredOperation,
 };
+use kontiki_volumes::operations::restore::{OF_OBJECTS, failure_code};
 use raft_store::Env;
 use tokio::time::{sleep, timeout};
 
-use super::results::{OperationResults, state};
+use super::results::{OperationResults, is_of_objects, state};
 use crate::cli::member::ConnectionFlags;
 
 const CONFIG_MAPS: ResourceType = ResourceType::namespaced("", "v1", "configmaps", "ConfigMap");
@@ -49,14 +50,24 @@ impl<'a> VolumeSession<'a> {
         connection: &'a ConnectionFlags,
         progress: &'a ProgressReporter,
     ) -> Result<Self, Failure> {
-        let id = format!("{:08x}", Env::system().random.next() >> 32);
-
         Ok(Self {
             client: connection.client()?,
             connection,
             progress,
-            id,
+            id: Self::new_id(),
         })
+    }
+
+    pub(in crate::cli) fn new_id() -> String {
+        format!("{:08x}", Env::system().random.next() >> 32)
+    }
+
+    /// The session of a command that has chosen its id already.
+    pub(in crate::cli) fn with_id(self, id: &str) -> Self {
+        Self {
+            id: id.to_owned(),
+            ..self
+        }
     }
 
     /// Refuses a cluster of an earlier version, which would never answer a record.
@@ -107,13 +118,11 @@ impl<'a> VolumeSession<'a> {
         Ok(listed)
     }
 
-    /// The request for each group of claims that share pods. The claims are by namespace. Those in each of `earlier`
-    /// have shared pods that may not exist now.
+    /// The request for each group of claims that share pods. The claims are by namespace.
     pub(super) async fn grouped(
         &self,
         request: &OperationRecord,
         claims: BTreeMap<String, Vec<String>>,
-        earlier: &[Vec<String>],
     ) -> Result<Vec<OperationRecord>, Failure> {
         let mut records = Vec::new();
 
@@ -124,9 +133,7 @@ impl<'a> VolumeSession<'a> {
                 InMemoryObjects::default()
             };
 
-            for group in
-                restore_plan::groups(&[&claims_of_each(&pods, &namespace), earlier].concat(), &claims)
-            {
+            for group in restore_plan::groups(&claims_of_each(&pods, &namespace), &claims) {
                 let OperationRecord {
                     namespace, claims, ..
                 } = OperationRecord::new(request.request.clone(), &namespace, group);
@@ -232,7 +239,7 @@ impl<'a> VolumeSession<'a> {
 
     pub(super) async fn wait(&self, id: Option<&str>) -> Result<OperationResults, Failure> {
         if let Some(id) = id {
-            return self.follow(&self.named(id).await?).await;
+            return self.follow_to_the_data(self.named(id).await?).await;
         }
 
         let began = Instant::now();
@@ -242,11 +249,27 @@ impl<'a> VolumeSession<'a> {
             operations.retain(|one| !one.record.phase.is_finished() || one.id.starts_with(OF_CLUSTER));
 
             if !operations.is_empty() || began.elapsed() >= FIRST_WAIT {
-                return self.follow(&operations).await;
+                return self.follow_to_the_data(operations).await;
             }
 
             sleep(POLL_EVERY).await;
         }
+    }
+
+    /// A restore creates the operations on its volumes together with its objects, so these are read afterwards.
+    async fn follow_to_the_data(
+        &self,
+        mut operations: Vec<StoredOperation>,
+    ) -> Result<OperationResults, Failure> {
+        let is_loading = |one: &mut StoredOperation| is_of_objects(one) && !one.record.phase.is_finished();
+        let loading: Vec<_> = operations.extract_if(.., is_loading).collect();
+
+        for operation in loading {
+            self.follow(std::slice::from_ref(&operation)).await?;
+            operations.extend(self.named(&operation.id).await?);
+        }
+
+        self.follow(&operations).await
     }
 
     /// Shows the progress until all have ended. A signal ends only the command, and the backups that it has asked for.
@@ -398,6 +421,7 @@ impl<'a> VolumeSession<'a> {
     async fn named(&self, id: &str) -> Result<Vec<StoredOperation>, Failure> {
         let mut all = self.operations(PATIENCE[0]).await?;
         let id = id.strip_prefix(OPERATION).unwrap_or(id);
+        let id = id.strip_suffix(OF_OBJECTS).unwrap_or(id);
         all.retain(|one| one.id == id || one.id.rsplit_once('-').is_some_and(|(command, _)| command == id));
 
         if all.is_empty() {
@@ -405,6 +429,11 @@ impl<'a> VolumeSession<'a> {
                 Failure::new(FailureCode::NotFound, format!("no such operation: {id}"))
                     .fix("see `kontiki volume list -A`"),
             );
+        }
+
+        // The operations on the volumes show that the objects are restored.
+        if all.len() > 1 {
+            all.retain(|one| !is_of_objects(one) || !one.record.skipped().is_empty());
         }
 
         Ok(all)
@@ -428,7 +457,7 @@ impl<'a> VolumeSession<'a> {
             .collect())
     }
 
-    fn advice(&self, id: &str) -> String {
+    pub(in crate::cli) fn advice(&self, id: &str) -> String {
         format!(
             "follow it with `kontiki volume wait {id}{0}`, or run `kontiki volume cancel {id}{0}`",
             self.connection.flags()
@@ -447,7 +476,7 @@ async fn ask<'a, T>(
     loop {
         let (code, why) = match timeout(ANSWER_MAX, request()).await {
             Ok(Ok(answer)) => return Ok(answer),
-            Ok(Err(error)) => (code(&error), failure::message(&error)),
+            Ok(Err(error)) => (failure_code(&error), failure::message(&error)),
             Err(error) => (FailureCode::Unavailable, error.to_string()),
         };
 
@@ -456,18 +485,5 @@ async fn ask<'a, T>(
         }
 
         sleep(POLL_EVERY).await;
-    }
-}
-
-fn code(error: &kube::Error) -> FailureCode {
-    match error {
-        kube::Error::Api(status) => match status.code {
-            400 | 413 | 422 => FailureCode::Usage,
-            401 | 403 => FailureCode::Permission,
-            404 => FailureCode::NotFound,
-            409 | 507 => FailureCode::Conflict,
-            _ => FailureCode::Unavailable,
-        },
-        _ => FailureCode::Unavailable,
     }
 }
