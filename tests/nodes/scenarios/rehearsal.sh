@@ -11,6 +11,7 @@ of_copy() { kubectl --kubeconfig "${FOLDER%/*}/$copy/kubeconfig" "$@"; }
 claim data
 claim cache 'kontiki.local/backup-interval: never'
 site web server-0
+kubectl create secret generic key --from-literal password=plain-as-day >/dev/null
 pod shop 'volumeMounts: [{name: data, mountPath: /data}, {name: cache, mountPath: /cache}]' \
     'volumes: [{name: data, persistentVolumeClaim: {claimName: data}}, {name: cache, persistentVolumeClaim: {claimName: cache}}]'
 "$KONTIKI" image push -q --name example.com/own:1 "$CACHE/images/busybox.tar" >/dev/null
@@ -66,6 +67,19 @@ shows 'outside' of_copy exec shop -- timeout 2 wget -qO- 192.0.2.1
 
 shows '*is a copy*' ends 7 "$KONTIKI" backup create "$backups" --name "$copy"
 of_copy exec shop -- sh -c 'echo oar >/data/orders'
-of_copy delete pod/shop pvc/data >/dev/null
+
+# The copy is another cluster, and gets the data and the objects of its original with the keys of that.
+from_original() { "$KONTIKI" restore --from "$backups" --keys keys --at latest --local "$copy" "$@"; }
+PATIENCE=0 shows '*default/data is restored*undo: *' ends 0 from_original --volumes pvc/data
+shows 'rope' of_copy exec shop -- cat /data/orders
+of_copy delete pod/shop pvc/data secret/key >/dev/null
+PATIENCE=0 shows '*persistentvolumeclaims/data gets a new, empty volume*' ends 0 from_original -n default --dry-run
+PATIENCE=0 shows '*+ secrets/key*default/data is restored*default/cache has no backup*' ends 3 from_original --volumes -n default
+shows 'rope' of_copy exec shop -- cat /data/orders
+shows "$(printf plain-as-day | base64)" of_copy get secret key -o 'jsonpath={.data.password}'
+shows "!($(field pvc/data .spec.volumeName))" of_copy get pvc data -o 'jsonpath={.spec.volumeName}'
+secrets=$(python3 -c 'import json; keys = json.load(open("keys")); print(keys["volumePassword"], keys["encryption.key"].split()[1], sep="\n")')
+PATIENCE=0 shows '' grep -rlsF -D skip "$secrets" "${FOLDER%/*}/$copy"/server-0/{server,kontiki.log}
+PATIENCE=0 shows '*recorded about itself*' ends 7 from_original -n kube-system configmap/kontiki-settings
 test "$(kubectl exec shop -- cat /data/orders | xargs)" = 'rope sail'
 test "$(contents)" = "$before"

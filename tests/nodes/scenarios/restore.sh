@@ -90,3 +90,19 @@ shows '*cannot use /dev/null/backups*' ends 1 admin backup schedule /dev/null/ba
 shows '*degraded*backups fail*' ends 3 admin status
 admin backup schedule --off
 shows '*healthy*1 of 1 Ready*' ends 0 admin status
+
+# The server restores the objects and the data as one operation, which needs no client and outlasts a crash.
+apply v1 PersistentVolumeClaim data 'spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 16Mi}}}'
+pod keeper 'volumeMounts: [{name: data, mountPath: /data}]' 'volumes: [{name: data, persistentVolumeClaim: {claimName: data}}]'
+runs keeper
+kubectl exec keeper -- sh -c 'echo good >/data/table'
+admin backup create "$FOLDER/manual" >/dev/null
+kubectl exec keeper -- sh -c 'echo damaged >/data/table'
+kubectl create configmap afterwards
+kubectl create --raw /kontiki/v1/restore -f - <<<'{"id": "alone", "namespace": "default", "at": "latest", "volumes": true}' >/dev/null
+crash server-0
+shows '*default/data is restored*' ends 0 admin volume wait alone
+shows '*NotFound*' kubectl get configmap afterwards
+shows 'good' kubectl exec keeper -- cat /data/table
+PATIENCE=0 shows '*did not exist*' kubectl create --raw /kontiki/v1/restore -f <(echo '{"id": "failed", "namespace": "none", "at": "latest", "volumes": true}')
+shows '*has changed no volume*the namespace none did not exist then*' ends 6 admin volume wait failed

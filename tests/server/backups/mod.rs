@@ -3,7 +3,9 @@
 //! `released.tar.gz` has backups that name no history, and keys that were created for them. Its cluster wrote the ConfigMaps
 //! `archived` and `abandoned`, was restored to the state between them, and wrote `restored`. Its schedule names the working directory.
 
+mod destinations;
 mod disks;
+mod entrance;
 mod steps;
 
 use std::path::Path;
@@ -150,7 +152,8 @@ async fn backups_of_a_removed_server_go(hosts: &Hosts, folder: &Path) -> Result<
         "the backups of the remaining server stay"
     );
 
-    Ok(())
+    first.ask("backup schedule --every 1h --keep 1h")?;
+    destinations::a_shared_destination_loses_a_file(&first, folder).await
 }
 
 async fn while_files(dir: &Path, part: &str) -> Result<()> {
@@ -296,7 +299,10 @@ async fn a_large_namespace_is_verified_and_restored(hosts: &Hosts, folder: &Path
         );
     }
 
-    Ok(())
+    entrance::errors_have_a_status_and_a_reason(&server).await?;
+    entrance::only_an_administrator_may_restore(&server).await?;
+    entrance::the_form_of_earlier_versions_is_served(&server).await?;
+    entrance::keys_select_the_backups_of_another_cluster(&server, folder).await
 }
 
 /// One kind can be listed. The object of the other one is in a version that is no longer served, and needs a webhook.
