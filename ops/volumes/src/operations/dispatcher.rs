@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api_objects::datasets::Dataset;
+use api_objects::ids::SnapshotId;
 use command::failure::{Failure, FailureCode};
 use restore_plan::VolumeStates;
 use tokio::sync::Notify;
@@ -23,7 +24,7 @@ use super::record::{
     StoredOperation,
 };
 use super::{executor, transfer};
-use crate::backups;
+use crate::backups::{self, BackupSize};
 
 /// An attempt without a sign of life for this time is given up.
 const SILENCE_MAX: Duration = Duration::from_secs(20);
@@ -355,11 +356,21 @@ async fn offer(environment: Arc<dyn OperationEnv>, operation: StoredOperation) -
 
     for destination in destinations {
         all.push(match listed(&*environment, &destination, states.clone()).await {
-            Ok(listed) => DataOffer {
-                destination,
-                snapshots: offers::pick(record, listed),
-                ..DataOffer::default()
-            },
+            Ok((listed, sizes)) => {
+                let snapshots = offers::pick(record, listed);
+
+                let sizes = snapshots
+                    .iter()
+                    .filter_map(|(claim, (id, _))| Some((claim.clone(), *sizes.get(id)?)))
+                    .collect();
+
+                DataOffer {
+                    destination,
+                    snapshots,
+                    sizes,
+                    ..DataOffer::default()
+                }
+            }
             Err(failure) => DataOffer {
                 destination,
                 failure: Some(failure),
@@ -410,11 +421,14 @@ async fn offer(environment: Arc<dyn OperationEnv>, operation: StoredOperation) -
     best.failure.map_or(Ok(()), Err)
 }
 
+/// The volumes with their backups, and the size of each backup.
 async fn listed(
     environment: &dyn OperationEnv,
     destination: &Path,
     mut all: Vec<VolumeStates>,
-) -> Result<Vec<VolumeStates>, Failure> {
+) -> Result<(Vec<VolumeStates>, BTreeMap<SnapshotId, BackupSize>), Failure> {
+    let mut sizes = BTreeMap::new();
+
     for states in &mut all {
         let snapshots = match api_objects::directories::is_name(&states.name) {
             true => environment.snapshots(destination, &states.name).await?,
@@ -422,9 +436,10 @@ async fn listed(
         };
 
         states.backups = Some(snapshots.iter().map(backups::described).collect());
+        sizes.extend(snapshots.iter().map(|one| (one.id.clone(), BackupSize::of(one))));
     }
 
-    Ok(all)
+    Ok((all, sizes))
 }
 
 async fn clean_up(

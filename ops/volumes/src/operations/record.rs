@@ -41,7 +41,7 @@ pub struct StoredOperation {
     pub id: String,
     /// The request and its progress, decoded from the ConfigMap.
     pub record: OperationRecord,
-    object: Value,
+    pub(super) object: Value,
 }
 
 /// One operation on claims that share pods.
@@ -79,6 +79,9 @@ pub struct OperationRecord {
     /// When the operation ended. `None` while it is pending or running.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub finished: Option<Timestamp>,
+    /// The revision of the switch, as the next write has noted it. Read it with `StoredOperation::switched_revision`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub switched_revision: Option<u64>,
     /// The sum over all claims.
     #[serde(default, skip_serializing_if = "is_default")]
     pub progress: CommandProgress,
@@ -191,6 +194,14 @@ impl StoredOperation {
         objects::revision(&self.object).unwrap_or(0)
     }
 
+    /// The revision at which the volumes got their new datasets, if they have.
+    pub(super) fn switched_revision(&self) -> Option<u64> {
+        // The switch has written the first version in this phase.
+        let own = (self.record.phase == OperationPhase::Starting).then(|| self.revision());
+
+        self.record.switched_revision.or(own)
+    }
+
     /// Replaces the record, unless it has changed since it was read.
     pub(super) fn write(&self, record: OperationRecord, now: Timestamp) -> ConditionalWrite {
         if cfg!(debug_assertions) {
@@ -201,6 +212,7 @@ impl StoredOperation {
 
         object["data"][RECORD] = OperationRecord {
             updated: Some(now),
+            switched_revision: self.switched_revision(),
             ..record
         }
         .text()
@@ -235,6 +247,7 @@ impl OperationRecord {
             beat: 0,
             updated: None,
             finished: None,
+            switched_revision: None,
             progress: CommandProgress::default(),
             message: String::new(),
             failure: None,

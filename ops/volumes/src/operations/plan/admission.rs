@@ -209,6 +209,7 @@ impl OperationAdmission<'_> {
 
         if self.record.request.search().is_some() {
             self.choose_data()?;
+            self.check_not_overtaken()?;
         }
 
         if !is_dry_run {

@@ -289,11 +289,11 @@ fn current<'a>(
         (Some(volume), Some(from)) => {
             volumes::names(volume, from)
                 && directories::claim_uid(volume) == claim.uid.as_str()
-                && datasets::bytes(volume) == claim.bytes
+                && datasets::bytes(volume) == claim.present_bytes()
                 && annotation(volume, LOCK) == lock
         }
         (None, None) => {
-            volumes::requested(&object) == claim.bytes
+            volumes::requested(&object) == claim.present_bytes()
                 && ["", claim.volume.as_str()].contains(&str_at(&object, "spec.volumeName"))
         }
         _ => false,
@@ -472,9 +472,21 @@ fn switch(
         let Some(to) = &claim.to else { continue };
         let mut volume = volume.unwrap_or_else(|| new_volume(objects, claim, &object));
         name_new_dataset(&mut volume, (claim, to), operation, inputs.now);
+        let is_enlarged = claim.enlarged_from.is_some();
+
+        // Quotas count the request of the claim, so that grows too.
+        if is_enlarged {
+            set(
+                &mut volume,
+                "spec.capacity.storage",
+                datasets::quantity(claim.bytes),
+            );
+            provisioning::take_size(&mut object, &volume);
+        }
+
         writes.push(ConditionalWrite::put(VOLUMES, volume));
 
-        if annotation(&object, SELECTED_NODE) == Some(&to.node) {
+        if !is_enlarged && annotation(&object, SELECTED_NODE) == Some(&to.node) {
             writes.push(ConditionalWrite::unchanged(CLAIMS, &object));
         } else {
             annotate(&mut object, SELECTED_NODE, Some(&to.node));
@@ -537,8 +549,8 @@ fn name_new_dataset(
 
         assert_eq!(
             datasets::bytes(volume),
-            claim.bytes,
-            "the new copy has the size that quotas count"
+            claim.present_bytes(),
+            "the volume has the size that the admission has seen"
         );
 
         let rewound_to = claim.origin.time();

@@ -13,7 +13,7 @@ use api_objects::volume_backups::VolumeBackupStatus;
 use jiff::Timestamp;
 use restore_plan::{
     BackupCandidate, BackupKind, CurrentVolume, DataChoice, HeldDataset, RestoreCommand, RestoreInventory,
-    RestorePoint, RestoreScope, VolumeStates,
+    RestorePoint, RestoreScope, UndoRefusal, VolumeStates,
 };
 
 use super::nodes::NodeLookup;
@@ -201,33 +201,37 @@ pub(crate) fn choose(
         }));
     }
 
-    // The offer has only parts of a named backup. A claim with another volume has no restore to undo.
-    let RestorePoint { at, revision, .. } = record.request.moment();
+    let chosen = plan(record, moment_of_choice(objects, record), all);
+    chosen.into_iter().map(|(_, data)| data).collect()
+}
 
-    let revision = revision.filter(|_| {
-        record
-            .claims
-            .iter()
-            .all(|claim| has_source(objects, record, claim))
-    });
-
-    plan(
-        record,
-        RestorePoint {
-            at,
-            revision,
-            named: None,
-        },
-        all,
-    )
-    .into_iter()
-    .map(|(_, data)| data)
-    .collect()
+/// Why the operation cannot go on, if it is an undo whose data is out of reach.
+pub(crate) fn undo_refusal(objects: &dyn ObjectLookup, record: &OperationRecord) -> Option<UndoRefusal> {
+    restore_plan::undo_refusal(&states(objects, record), moment_of_choice(objects, record))
 }
 
 /// Whether the choice depends on the backups.
 pub(crate) fn are_needed(objects: &dyn ObjectLookup, record: &OperationRecord) -> bool {
     record.request.search().is_some() && choose(objects, record, None).contains(&DataChoice::Undecided)
+}
+
+/// The moment without its named backup, of which an offer has only parts. For a claim with another volume, the revision counts
+/// only if the record names the dataset that it brings back.
+fn moment_of_choice(objects: &dyn ObjectLookup, record: &OperationRecord) -> RestorePoint {
+    let RestorePoint { at, revision, .. } = record.request.moment();
+
+    let may_be_undone = |claim: &ClaimEntry| {
+        let mut former = claim.then.iter().flat_map(|then| &then.former);
+        former.any(|former| former.undo_revision == revision) || has_source(objects, record, claim)
+    };
+
+    let may_be_undo = revision.is_some() && record.claims.iter().all(may_be_undone);
+
+    RestorePoint {
+        at,
+        revision: if may_be_undo { revision } else { None },
+        named: None,
+    }
 }
 
 fn plan(

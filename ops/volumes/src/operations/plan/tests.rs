@@ -1,5 +1,8 @@
 //! Decisions about the cluster of `fixtures`. The model test covers the steps of an attempt.
 
+mod sizes;
+mod undo;
+
 use std::time::Duration;
 
 use api_objects::datasets::{Dataset, LOCK, RECOVER, SPACE};

@@ -28,9 +28,12 @@ pub struct ClaimEntry {
     /// The name of its volume.
     #[serde(skip_serializing_if = "is_default")]
     pub volume: VolumeName,
-    /// The size of its volume.
+    /// The size of its volume afterwards.
     #[serde(skip_serializing_if = "is_default")]
     pub bytes: u64,
+    /// The size that it has until then, if its backup needs more.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub enlarged_from: Option<u64>,
     /// The file system of the new dataset.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub file_system: Option<String>,
@@ -142,6 +145,11 @@ impl ClaimEntry {
                 file_system: self.file_system.clone(),
             },
         ))
+    }
+
+    /// The size of the volume until the switch, or the request of a claim without one.
+    pub(in crate::operations) fn present_bytes(&self) -> u64 {
+        self.enlarged_from.unwrap_or(self.bytes)
     }
 
     /// The old dataset, if its node takes volume commands.

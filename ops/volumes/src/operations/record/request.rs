@@ -13,6 +13,7 @@ use restore_plan::RestorePoint;
 use serde::{Deserialize, Serialize};
 
 use super::is_default;
+use crate::backups::BackupSize;
 
 /// The kind of an operation with its arguments.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -123,6 +124,9 @@ pub struct DataOffer {
     pub destination: PathBuf,
     /// The id and the instant of the best backup.
     pub snapshots: BTreeMap<String, (SnapshotId, Timestamp)>,
+    /// The room that each of these backups needs.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub sizes: BTreeMap<String, BackupSize>,
     /// The last change of the data in use, as its node has reported it.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub changed: BTreeMap<String, Timestamp>,

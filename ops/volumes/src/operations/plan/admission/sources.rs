@@ -4,6 +4,7 @@
 //! and takes all backups from one of them. An automatic recovery fails if a claim has no backup or if its newest one was not
 //! found, because only a user may accept that loss of data.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use api_objects::datasets::Dataset;
@@ -12,9 +13,10 @@ use command::failure::{Failure, FailureCode};
 use jiff::Timestamp;
 use restore_plan::DataChoice;
 
-use super::{AdmissionInputs, NotAdmitted, OperationAdmission};
+use super::{AdmissionInputs, NotAdmitted, OperationAdmission, conflict};
+use crate::backups::BackupSize;
 use crate::operations::objects::VOLUMES;
-use crate::operations::plan::offers;
+use crate::operations::plan::{offers, volumes};
 use crate::operations::record::{
     ClaimEntry, DataOffer, DataOrigin, DataSearch, DatasetPlacement, OperationRequest, RecoverParams,
 };
@@ -25,13 +27,24 @@ const OFFER_WAIT: Duration = Duration::from_mins(2);
 impl OperationAdmission<'_> {
     /// Waits for the offers of the servers, unless the nodes have the exact data.
     pub(super) fn choose_data(&mut self) -> Result<(), NotAdmitted> {
+        if let Some(refusal) = offers::undo_refusal(self.objects, &self.record) {
+            let namespace = &self.record.namespace;
+
+            return Err(conflict(refusal.what(namespace))
+                .why(&refusal.obstacle)
+                .fix(refusal.fix(namespace, self.record.request.moment()))
+                .into());
+        }
+
         let mut chosen = offers::choose(self.objects, &self.record, None);
+        let mut sizes = BTreeMap::new();
 
         if chosen.contains(&DataChoice::Undecided) {
             let (server, offer) = self.best_offer()?;
             chosen = offers::choose(self.objects, &self.record, Some(&offer));
             self.record.server = server;
             self.search().destination = Some(offer.destination);
+            sizes = offer.sizes;
         }
 
         for (mut claim, data) in std::mem::take(&mut self.record.claims).into_iter().zip(chosen) {
@@ -64,6 +77,11 @@ impl OperationAdmission<'_> {
             };
 
             self.compare_with_source(&mut claim)?;
+
+            if let (DataOrigin::Backup { .. }, Some(size)) = (&claim.origin, sizes.get(&claim.name)) {
+                self.enlarge_for(&mut claim, *size);
+            }
+
             self.record.claims.push(claim);
         }
 
@@ -88,6 +106,40 @@ impl OperationAdmission<'_> {
             .any(|pair| pair[0].origin.time() != pair[1].origin.time())
         {
             self.warn("these volumes share a pod, but their backups do not show one instant".to_owned());
+        }
+
+        Ok(())
+    }
+
+    /// Refuses to replace what another restore or a recovery has brought since this command began. The user has not seen that
+    /// data, and the undo of this command would no longer return to the state before it.
+    pub(super) fn check_not_overtaken(&self) -> Result<(), Failure> {
+        let Some(began) = self.record.undo_revision() else {
+            return Ok(());
+        };
+
+        for other in self.inputs.operations {
+            let has_switched = other.switched_revision().is_some_and(|revision| revision > began);
+
+            if !has_switched || other.record.request.search().is_none() {
+                continue;
+            }
+
+            let is_replaced = |own: &&ClaimEntry| {
+                let mut replaced = other.record.claims.iter().filter(|claim| claim.to.is_some());
+                replaced.any(|claim| claim.volume == own.volume)
+            };
+
+            if let Some(claim) = self.record.claims.iter().find(is_replaced) {
+                let label = format!("{}/{}", self.record.namespace, claim.name);
+
+                return Err(conflict(format!("the data of {label} was replaced while this command ran"))
+                    .why(format!("the operation {} came first", other.id))
+                    .fix(format!(
+                        "see its result with `kontiki volume wait {}`; to replace that data too, repeat the command",
+                        other.id
+                    )));
+            }
         }
 
         Ok(())
@@ -137,6 +189,29 @@ impl OperationAdmission<'_> {
         }
 
         Ok((server.clone(), offer.clone()))
+    }
+
+    /// Gives a claim the size that its backup needs, whatever it has now.
+    fn enlarge_for(&mut self, claim: &mut ClaimEntry, size: BackupSize) {
+        let has_no_limit = claim.file_system.as_deref() == Some("directory");
+        // Without the size of the volume, sparse files would look as if they did not fit into the one that had them.
+        let has_had_it = size.volume_bytes.is_none() && claim.source == claim.volume;
+        // The dry run for a deleted claim has no size to compare with.
+        let is_unknown = claim.bytes == 0;
+        let needed = size.needed(claim.bytes);
+
+        if has_no_limit || has_had_it || is_unknown || needed <= claim.bytes {
+            return;
+        }
+
+        claim.enlarged_from = Some(claim.bytes);
+        claim.bytes = needed.checked_next_multiple_of(1 << 20).unwrap_or(needed);
+
+        self.warn(format!(
+            "{} gets the size {}, which its backup needs",
+            claim.name,
+            volumes::size(claim.bytes)
+        ));
     }
 
     /// Compares the chosen data with the last backup that its volume records.
