@@ -13,6 +13,7 @@ mod geometry;
 mod leases;
 pub mod room;
 mod root;
+mod shares;
 #[cfg(test)]
 mod tests;
 mod volume_file;
@@ -283,8 +284,15 @@ impl DatasetLock<'_> {
 
     /// Keeps the dataset of a deleted volume, if it exists.
     pub async fn set_aside(&self, volume: Value) -> Result<(), VolumeError> {
-        self.run(move |dataset| dataset.set_aside(&volume, Timestamp::now().as_second()))
-            .await
+        self.run(move |dataset| {
+            // No pod may have had the dataset yet. The directory of a volume of the type hostPath belongs to its pods.
+            if dataset.place.dataset_id.is_some() {
+                deleted::note_namespace(&dataset.path(), str_at(&volume, "spec.claimRef.namespace"));
+            }
+
+            dataset.set_aside(&volume, Timestamp::now().as_second())
+        })
+        .await
     }
 
     /// Enlarges a volume file for a volume of `bytes`. A directory needs nothing.

@@ -4,24 +4,29 @@
 //! The list in the Node object may be old, so the agent reads each volume before it acts. Without an answer it keeps the
 //! data.
 
+mod ages;
+mod pending;
 mod report;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::io;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ::controller_runtime::{ResourceType, TypedWatcher, WatchSource, WatcherEvent};
 use api_objects::datasets::{Dataset, RESIZED};
-use api_objects::directories::{self as rules, KEPT, SETTING, UNUSED};
+use api_objects::directories::{self as rules, KEPT, ROOT, SETTING, UNUSED};
 use api_objects::ids::VolumeName;
 use api_objects::kept;
 use api_objects::tree::str_at;
-use jiff::Timestamp;
+use futures::FutureExt as _;
 use json_tree::json;
 use k8s_openapi::api::core::v1::Node;
 use tokio_util::sync::CancellationToken;
 
+use self::ages::KeptDataAges;
+use self::pending::{UnusedVolumes, VolumeReadQueue};
 use self::report::VolumeDiskReporter;
 pub use self::report::first_space;
 use super::datasets::deleted::{
@@ -36,18 +41,18 @@ const SETTINGS: &str = "kontiki-settings";
 const PAUSE_BUSY: Duration = Duration::from_secs(1);
 /// Pause otherwise. It delays the effect of a changed setting.
 const PAUSE: Duration = Duration::from_secs(10);
-/// How long a new process waits before it believes that data has expired. A host may start with a wrong date.
-const WATCHED_MIN: Duration = Duration::from_hours(1);
 
 struct Reclaimer<'a> {
     shared: &'a AgentContext,
-    /// The deleted volumes whose objects were seen to be gone. They are read again before their removal.
-    gone: BTreeSet<DeletedVolume>,
-    /// When this process first saw each deleted volume, and its age by the date of that moment.
-    first_seen: BTreeMap<DeletedVolume, (Instant, Duration)>,
+    unused: UnusedVolumes,
+    reads: VolumeReadQueue,
+    /// With the time of the last count. `None` until the disk with the volumes is there.
+    ages: Option<(KeptDataAges, Instant)>,
     is_busy: bool,
-    /// The value of [`RESIZED`] that was last acted on.
+    /// The last value of [`RESIZED`].
     resized: Option<String>,
+    /// The volumes that it has named since the last enlargement. `None` if versions of the Node were missed.
+    to_enlarge: Option<BTreeSet<String>>,
 }
 
 /// Follows the Node object until `shutdown`.
@@ -58,10 +63,12 @@ pub async fn run(shared: Arc<AgentContext>, shutdown: CancellationToken) {
 
     let mut reclaimer = Reclaimer {
         shared: &shared,
-        gone: BTreeSet::new(),
-        first_seen: BTreeMap::new(),
+        unused: UnusedVolumes::default(),
+        reads: VolumeReadQueue::default(),
+        ages: None,
         is_busy: false,
         resized: None,
+        to_enlarge: Some(BTreeSet::new()),
     };
 
     let mut node = None;
@@ -76,24 +83,26 @@ pub async fn run(shared: Arc<AgentContext>, shutdown: CancellationToken) {
         };
 
         tokio::select! {
-            () = shutdown.cancelled() => return,
+            () = shutdown.cancelled() => break,
             () = tokio::time::sleep(pause) => {}
-            event = nodes.next() => node = match event {
-                WatcherEvent::Listed(nodes) => nodes.into_iter().next(),
-                WatcherEvent::Applied(node) => Some(node),
-                WatcherEvent::Deleted(_) => None,
-            },
+            event = nodes.next() => node = reclaimer.follow(event),
+        }
+
+        // Only the newest version can be written.
+        while let Some(event) = nodes.next().now_or_never() {
+            node = reclaimer.follow(event);
         }
 
         let Some(node) = &node else { continue };
 
         // A report that fails is repeated with the next look.
         if !report::has_disk(&shared, node).await.unwrap_or(false) {
+            reclaimer.ages = None;
             continue;
         }
 
         let result = reclaimer.sync_node(node).await.and(reclaimer.expire().await);
-        reclaimer.expand(node).await;
+        reclaimer.expand().await;
 
         let result = result
             .and(datasets::sweep(&shared).await)
@@ -105,29 +114,79 @@ pub async fn run(shared: Arc<AgentContext>, shutdown: CancellationToken) {
 
         has_failed = result.is_err();
     }
+
+    if let Some((ages, _)) = &mut reclaimer.ages {
+        save(ages).await;
+    }
 }
 
 impl Reclaimer<'_> {
-    /// Sets aside the volumes that the Node object lists, and reports which data the node has.
-    async fn sync_node(&mut self, node: &Node) -> io::Result<()> {
-        let annotation = |key: &str| node.metadata.annotations.as_ref().and_then(|all| all.get(key));
-        let names = annotation(UNUSED).map_or("", String::as_str).split(',');
-        let mut open = Vec::new();
-        let mut result = Ok(());
+    /// Notes what a version of the Node asks for, and returns that version.
+    fn follow(&mut self, event: WatcherEvent<Node>) -> Option<Node> {
+        let has_missed_versions = !matches!(event, WatcherEvent::Applied(_));
 
-        for name in names.filter(|name| rules::is_name(name)) {
-            let answered = set_aside(self.shared, name).await;
-            self.is_busy |= answered.is_ok();
-            open.extend((!matches!(answered, Ok(true))).then_some(name));
-            result = result.and(answered.map(drop));
+        let node = match event {
+            WatcherEvent::Listed(nodes) => nodes.into_iter().next(),
+            WatcherEvent::Applied(node) => Some(node),
+            WatcherEvent::Deleted(_) => None,
+        };
+
+        if has_missed_versions {
+            self.unused = UnusedVolumes::default();
         }
 
+        let node = node?;
+        self.unused
+            .follow(annotation(&node, UNUSED).map_or("", String::as_str));
+        let resized = annotation(&node, RESIZED);
+
+        if resized != self.resized.as_ref() {
+            self.resized = resized.cloned();
+
+            match (
+                &mut self.to_enlarge,
+                resized.and_then(|value| value.split_once('/')),
+            ) {
+                (Some(names), Some((name, _size))) if !has_missed_versions => {
+                    names.insert(name.to_owned());
+                }
+                _ => self.to_enlarge = None,
+            }
+        }
+
+        Some(node)
+    }
+
+    /// Sets aside the volumes that the Node object lists, and reports which data the node has.
+    async fn sync_node(&mut self, node: &Node) -> io::Result<()> {
+        let mut result = Ok(());
+
+        if !self.unused.is_empty() {
+            self.is_busy = true;
+
+            for place in deleted::present().await? {
+                self.unused.reopen(&place.volume);
+            }
+        }
+
+        for name in self.unused.open() {
+            match set_aside(self.shared, &name).await {
+                Ok(true) => self.unused.answer(name),
+                Ok(false) => {}
+                Err(error) => {
+                    self.is_busy = false;
+                    result = Err(error);
+                }
+            }
+        }
+
+        let open = self.unused.open();
         let unused = (!open.is_empty()).then(|| open.join(","));
         let deleted = listing().await?;
         let kept_datasets = deleted::kept_datasets().await?;
 
         if [unused.as_ref(), deleted.as_ref(), kept_datasets.as_ref()]
-            != [UNUSED, KEPT, kept::DATASETS].map(annotation)
+            != [UNUSED, KEPT, kept::DATASETS].map(|key| annotation(node, key))
         {
             let annotations = json!({ UNUSED: unused, KEPT: deleted, kept::DATASETS: kept_datasets });
             let version = &node.metadata.resource_version;
@@ -143,69 +202,66 @@ impl Reclaimer<'_> {
     }
 
     /// Enlarges the volumes at once. The periodic update of their pods repeats what fails, and reports it.
-    async fn expand(&mut self, node: &Node) {
-        let resized = node
-            .metadata
-            .annotations
-            .as_ref()
-            .and_then(|all| all.get(RESIZED))
-            .cloned();
+    async fn expand(&mut self) {
+        let names = self.to_enlarge.replace(BTreeSet::new());
 
-        if std::mem::replace(&mut self.resized, resized.clone()) == resized {
+        if names.as_ref().is_some_and(BTreeSet::is_empty) {
             return;
         }
 
-        // The annotation names only the last of several volumes.
-        for dataset in datasets::list()
-            .unwrap_or_default()
-            .iter()
-            .filter(|dataset| dataset.place.dataset_id.is_some())
-        {
-            if let Ok(Some(volume)) = deleted::volume(self.shared, &dataset.place.volume).await
-                && Dataset::of(&volume).as_ref() == Some(&dataset.place)
-                && let Err(error) = expansion::of_requested(self.shared, &dataset.place, &volume).await
+        let is_asked = |place: &Dataset| {
+            place.dataset_id.is_some()
+                && names
+                    .as_ref()
+                    .is_none_or(|names| names.contains(place.volume.as_str()))
+        };
+
+        for place in deleted::present().await.unwrap_or_default() {
+            if is_asked(&place)
+                && let Ok(Some(volume)) = deleted::volume(self.shared, &place.volume).await
+                && Dataset::of(&volume).as_ref() == Some(&place)
+                && let Err(error) = expansion::of_requested(self.shared, &place, &volume).await
             {
-                tracing::debug!(%error, volume = %dataset.place.volume, "failed to enlarge a volume");
+                tracing::debug!(%error, volume = %place.volume, "failed to enlarge a volume");
             }
         }
     }
 
     /// Removes the deleted volumes whose time has passed, and takes back those that are needed again.
     async fn expire(&mut self) -> io::Result<()> {
-        let mut result = Ok(());
-        let all: BTreeSet<DeletedVolume> = deleted::all().await?.into_iter().collect();
-        self.gone.retain(|deleted| all.contains(deleted));
-        self.first_seen.retain(|deleted, _| all.contains(deleted));
+        let (ages, counted) = self
+            .ages
+            .get_or_insert_with(|| (KeptDataAges::read(Path::new(ROOT)), Instant::now()));
 
-        if all.is_empty() {
-            return result;
+        let kept = deleted::all_with_borrowed().await?;
+        let now = Instant::now();
+        ages.count(&kept, now - *counted);
+        *counted = now;
+
+        if ages.is_save_due() {
+            save(ages).await;
+        }
+
+        if kept.is_empty() {
+            return Ok(());
         }
 
         let age = age(self.shared).await?;
-        let now = Timestamp::now().as_second();
+        let is_due = |deleted: &DeletedVolume| ages.of(deleted) >= age;
+        let mut result = Ok(());
+        self.reads.refill(&deleted::all().await?, is_due);
 
-        for deleted in all {
-            let by_date = Duration::from_secs(u64::try_from(now.saturating_sub(deleted.since)).unwrap_or(0));
-
-            let (seen, at_first) = *self
-                .first_seen
-                .entry(deleted.clone())
-                .or_insert((Instant::now(), by_date));
-
-            let is_due = has_expired(age, by_date, at_first, seen.elapsed());
-
-            if !is_due && self.gone.contains(&deleted) {
-                continue;
-            }
-
-            match object_state(self.shared, &deleted).await {
-                Ok(VolumeObjectState::Gone) if is_due => {
-                    result = result.and(remove(self.shared, deleted, SETTING.0).await)
+        while let Some(deleted) = self.reads.pop() {
+            match object_state(self.shared, &deleted).await? {
+                VolumeObjectState::Gone if is_due(&deleted) => {
+                    result = result.and(remove(self.shared, deleted, SETTING.0).await);
                 }
-                Ok(VolumeObjectState::Gone) => drop(self.gone.insert(deleted)),
-                Ok(VolumeObjectState::Terminating) => self.is_busy = true,
-                Ok(VolumeObjectState::Restored) => {}
-                Err(error) => result = Err(error),
+                VolumeObjectState::Gone => self.reads.note_gone(deleted),
+                VolumeObjectState::Restored => {}
+                VolumeObjectState::Terminating => {
+                    self.is_busy = true;
+                    break;
+                }
             }
         }
 
@@ -213,10 +269,15 @@ impl Reclaimer<'_> {
     }
 }
 
-/// Whether data is older than `age` both by the date and by the time that this process has `watched` it, so that a date that
-/// jumps ahead removes nothing.
-fn has_expired(age: Duration, by_date: Duration, at_first: Duration, watched: Duration) -> bool {
-    by_date >= age && at_first + watched >= age && watched >= age.min(WATCHED_MIN)
+/// A full disk must not keep data from expiring, so a failure only leaves the earlier counts in the file.
+async fn save(ages: &mut KeptDataAges) {
+    if let Ok(Err(error)) = tokio::task::spawn_blocking(ages.save()).await {
+        tracing::debug!(%error, "failed to record the ages of kept data");
+    }
+}
+
+fn annotation<'a>(node: &'a Node, key: &str) -> Option<&'a String> {
+    node.metadata.annotations.as_ref()?.get(key)
 }
 
 /// Returns whether the name can leave the list. The controller takes that as the permission to delete a marked volume.
@@ -259,28 +320,4 @@ async fn age(shared: &AgentContext) -> io::Result<Duration> {
 
     rules::age(value)
         .ok_or_else(|| io::Error::other(format!("cannot read the setting {}={value}", SETTING.0)))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn data_expires_after_its_time_and_not_when_the_date_jumps() {
-        let hours = Duration::from_hours;
-
-        for (case, age, by_date, at_first, watched, expected) in [
-            ("no time", 0, 0, 0, 0, true),
-            ("before its time", 24, 23, 0, 23, false),
-            ("after its time", 24, 24, 0, 24, true),
-            ("after its time and a restart", 24, 24, 20, 4, true),
-            ("the date jumps ahead", 24, 99, 0, 2, false),
-            ("a start with a date that is ahead", 24, 99, 99, 0, false),
-            ("that date is corrected", 24, 3, 99, 1, false),
-            ("the host was off", 24, 100, 99, 1, true),
-        ] {
-            let found = has_expired(hours(age), hours(by_date), hours(at_first), hours(watched));
-            assert_eq!(found, expected, "{case}");
-        }
-    }
 }

@@ -1,7 +1,6 @@
 //! Removes the data of deleted volumes, and retired data. The agent reads the volume first, and without an answer it keeps
 //! the data.
 
-use std::collections::BTreeMap;
 use std::path::Path;
 use std::{fs, io};
 
@@ -14,6 +13,7 @@ use k8s_openapi::api::core::v1::{Node, PersistentVolume};
 
 pub use super::root::DeletedVolume;
 use super::root::VolumeRoot;
+use super::shares::{ListShare, order_of_listing, order_of_removal};
 use super::{changed, volume_file};
 use crate::context::AgentContext;
 use crate::request::{SHORT, within};
@@ -36,6 +36,16 @@ pub enum VolumeObjectState {
 /// The deleted and retired data, the oldest first.
 pub async fn all() -> io::Result<Vec<DeletedVolume>> {
     on_disk(|root| root.deleted()).await
+}
+
+/// The same with the data that a worker is reading.
+pub async fn all_with_borrowed() -> io::Result<Vec<DeletedVolume>> {
+    on_disk(|root| Ok(root.kept()?.into_iter().map(|(one, _)| one).collect())).await
+}
+
+/// The datasets that are neither deleted nor retired.
+pub async fn present() -> io::Result<Vec<Dataset>> {
+    on_disk(|root| root.places()).await
 }
 
 /// The space that a deleted dataset takes. Blocks, and reads all directories of one without a volume file.
@@ -69,7 +79,7 @@ pub async fn make_room(
     }
 
     let measured = on_disk(|root| {
-        let measure = |one: DeletedVolume| (namespace(root, &one), bytes(&one), one);
+        let measure = |one: DeletedVolume| (namespace(root, &one, &one.file()), bytes(&one), one);
         Ok(root.deleted()?.into_iter().map(measure).collect())
     });
 
@@ -89,22 +99,6 @@ pub async fn make_room(
     result
 }
 
-/// `kept` has the namespace and the bytes of each item, the oldest first.
-fn order_of_removal<T>(kept: Vec<(String, u64, T)>) -> Vec<T> {
-    let mut totals = BTreeMap::<String, u64>::new();
-
-    // What the namespace still keeps when the turn of an item comes.
-    let with_rest = |(namespace, bytes, item)| {
-        let total = totals.entry(namespace).or_default();
-        *total += bytes;
-        (*total, item)
-    };
-
-    let mut ranked: Vec<_> = kept.into_iter().rev().map(with_rest).collect();
-    ranked.sort_by_key(|(rest, _)| *rest);
-    ranked.into_iter().rev().map(|(_, item)| item).collect()
-}
-
 /// Records in the directory of a dataset whose data it has. A failure only makes it count with the data of no namespace.
 pub(super) fn note_namespace(directory: &Path, namespace: &str) {
     let file = directory.join(NAMESPACE);
@@ -115,8 +109,8 @@ pub(super) fn note_namespace(directory: &Path, namespace: &str) {
 }
 
 /// Empty if it is unknown. The directory of a volume of the type hostPath has only the files of its pods.
-fn namespace(root: VolumeRoot<'_>, deleted: &DeletedVolume) -> String {
-    let read = |_| fs::read_to_string(root.0.join(deleted.file()).join(NAMESPACE)).ok();
+fn namespace(root: VolumeRoot<'_>, deleted: &DeletedVolume, file: &str) -> String {
+    let read = |_| fs::read_to_string(root.0.join(file).join(NAMESPACE)).ok();
     deleted
         .place
         .dataset_id
@@ -187,11 +181,10 @@ pub async fn volume(shared: &AgentContext, name: &str) -> io::Result<Option<Valu
 
 /// The value of [`KEPT`].
 pub async fn listing() -> io::Result<Option<String>> {
-    let all = on_disk(|root| root.kept()).await?;
+    let all = on_disk(in_order_of_listing).await?;
 
     let pairs = all
         .iter()
-        .rev()
         .filter_map(|(one, _)| Some((one.place.volume.as_str(), one.owner.as_deref()?)));
 
     Ok(rules::listing(pairs))
@@ -200,11 +193,27 @@ pub async fn listing() -> io::Result<Option<String>> {
 /// The value of [`kept::DATASETS`].
 pub async fn kept_datasets() -> io::Result<Option<String>> {
     on_disk(|root| {
-        Ok(kept::listing(root.kept()?.iter().rev().map(|(one, file)| {
-            (&one.place, changed::read(&root.0.join(file), one))
-        })))
+        Ok(kept::listing(in_order_of_listing(root)?.iter().map(
+            |(one, file)| (&one.place, changed::read(&root.0.join(file), one)),
+        )))
     })
     .await
+}
+
+/// The result of [`VolumeRoot::kept`] for a list that may have no room for all.
+fn in_order_of_listing(root: VolumeRoot<'_>) -> io::Result<Vec<(DeletedVolume, String)>> {
+    let with_share = |(one, file): (DeletedVolume, String)| {
+        let share = ListShare {
+            namespace: namespace(root, &one, &file),
+            is_replaced: one.owner.is_none(),
+        };
+
+        (share, (one, file))
+    };
+
+    Ok(order_of_listing(
+        root.kept()?.into_iter().map(with_share).collect(),
+    ))
 }
 
 /// Changes the metadata of the Node object.
@@ -232,27 +241,6 @@ mod tests {
     use api_objects::directories::{PROVISIONED_BY, PROVISIONER, RELEASED};
 
     use super::*;
-
-    #[test]
-    fn the_namespace_that_keeps_the_most_loses_its_oldest_data() {
-        let order = |kept: &[(&str, u64)]| {
-            let numbered = kept.iter().enumerate();
-
-            order_of_removal(
-                numbered
-                    .map(|(at, (namespace, bytes))| ((*namespace).to_owned(), *bytes, at))
-                    .collect(),
-            )
-        };
-
-        assert_eq!(
-            order(&[("shop", 5), ("lab", 100), ("lab", 1), ("lab", 100)]),
-            [1, 2, 3, 0]
-        );
-
-        assert_eq!(order(&[("shop", 150), ("lab", 100), ("lab", 100)]), [1, 0, 2]);
-        assert_eq!(order(&[("a", 5), ("b", 5), ("a", 0), ("a", 0)]), [0, 1, 2, 3]);
-    }
 
     #[test]
     fn data_is_given_up_only_if_its_volume_is_gone_or_names_other_data() {
