@@ -164,6 +164,16 @@ shows '*shop:1*server-0*' "$KONTIKI" image list -n shop
 once '*shop/data is restored*' "${advice[@]}"
 has_data '@(morning|afternoon stopped)'
 
+# An undo whose data has expired is refused, although the volume has a backup.
+once '*' backup create -q "$FOLDER/before-expiry"
+inside 'echo expired >/v/table'
+once '*shop/data is restored*undo: *' restore --volumes -n shop pvc/data --from "$FOLDER/before-expiry" --at latest
+read -ra undo < <(undo_command)
+inside 'echo night >/v/table'
+shows '' field node/server-0 '.metadata.annotations.kontiki\.local/kept-copies'
+PATIENCE=0 shows '*server-0 no longer reports that data*pvc/data --at 2*' ends 7 admin "${undo[@]}"
+has_data night
+
 # A claim that is deleted during a backup is named, and does not fail it. The command is held until the claim is gone.
 once '*' backup schedule --off
 shop annotate pod db-0 pre.hook.backup.velero.io/{command='["sh", "-c", "touch /v/hook; sleep 999"]',timeout=5m,on-error=Fail} >/dev/null

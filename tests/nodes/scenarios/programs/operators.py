@@ -176,13 +176,16 @@ class Operator:
         self.inside('yes >/v/log; sync /v/log; true')
 
     def enlarge(self):
+        self.grow()
+        self.check()
+
+    def grow(self):
         size = f'{int(self.field("pvc/data", ".spec.resources.requests.storage").removesuffix("Mi")) + 8}Mi'
         self.kubectl('patch', 'pvc/data', '-p', json.dumps({'spec': {'resources': {'requests': {'storage': size}}}}))
-        volume = f'pv/{self.claim.now.files.volume}'
+        volume = 'pv/' + self.field('pvc/data', '.spec.volumeName')
         self.kubectl('wait', volume, f'--for=jsonpath={{.spec.capacity.storage}}={size}', '--timeout=5m')
         # Some hosts enlarge ext4 only while no pod has it.
         self.kubectl('delete', 'pod/data-0')
-        self.check()
 
     def move(self):
         self.kontiki('volume', 'move', 'data')
@@ -323,11 +326,15 @@ def end_round(number):
     return Moment(datetime.now(timezone.utc).isoformat(), backup)
 
 
-def lose_a_node(each):
+def kill_the_node():
     run(KONTIKI, 'local', 'kill', LOST, '--name', CLUSTER)
     # The controller writes the same after its grace period.
     unknown = {'status': {'conditions': [{'type': 'Ready', 'status': 'Unknown'}]}}
     run('kubectl', 'patch', 'node', LOST, '--subresource', 'status', '-p', json.dumps(unknown))
+
+
+def lose_a_node(each):
+    kill_the_node()
     said = run(KONTIKI, 'volume', 'recover', '--from-node', LOST, codes=(0, INCOMPLETE))
     each(Operator.recover, said)
     run(KONTIKI, 'local', 'restart', LOST, '--name', CLUSTER)
@@ -369,4 +376,5 @@ def main():
     sys.exit(bool(failures))
 
 
-main()
+if __name__ == '__main__':
+    main()
