@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::num::NonZeroUsize;
 
-use chaos::plan::RollbackStory;
+use chaos::plan::{RollbackStory, SimPlan};
+use chaos::seed::RandomStream;
 use chaos::tally::{self, SimTally};
 use chaos::{check, sim, trace};
 
@@ -57,6 +58,31 @@ fn further_seeds_pass() {
         "{}\nto see a run: {again} SEED..SEED",
         failed.join("\n")
     );
+}
+
+/// Some stories are too rare for the first seeds.
+#[test]
+fn every_story_of_a_rollback_is_played() {
+    let story_of = |seed: u64| {
+        let stream = RandomStream::new(seed);
+        SimPlan::for_run(&stream, None)
+            .with_rollback(&stream, None)
+            .rollback
+    };
+
+    for story in RollbackStory::ALL {
+        let seed = (1..=1_000)
+            .find(|seed| story_of(*seed) == Some(story))
+            .expect("a seed with the story");
+        let run = sim::run(seed, None);
+
+        assert_eq!(run.violations, [], "{story:?}, seed {seed}");
+        assert_eq!(
+            run.tally.get(tally::FAULTS, story.name(), tally::INSTALLED),
+            1,
+            "{story:?}"
+        );
+    }
 }
 
 /// Counts that are zero although every simulation should contain the event.
@@ -123,7 +149,6 @@ fn missing(tally: &SimTally) -> Vec<(&'static str, &'static str, &'static str)> 
     let rare = ["transfer", "admit", "pre-vote"].map(|kind| (tally::MESSAGES, kind, tally::ANSWERED));
     let cells = messages.chain(reset).chain(rare);
     let cells = cells.chain(faults.map(|fault| (tally::FAULTS, fault, tally::INSTALLED)));
-    let cells = cells.chain(RollbackStory::ALL.map(|story| (tally::FAULTS, story.name(), tally::INSTALLED)));
     let cells = cells.chain(disks.map(|what| (tally::DISKS, what, tally::TIMES)));
     let cells = cells.chain(members.map(|what| (tally::MEMBERS, what, tally::TIMES)));
     let cells = cells.chain(witnesses.map(|what| (tally::WITNESSES, what, tally::TIMES)));
