@@ -136,6 +136,17 @@ has_slice() {
     shows -997 cat "/proc/$pid/oom_score_adj"
 }
 
+runtime_follows() {
+    step "containerd takes a drop-in, and its containers keep running"
+    pid=$(pgrep -of '^httpd .* /left$') daemon=$(systemctl show --property MainPID --value kontiki-containerd)
+    mkdir -p /etc/kontiki/containerd.d
+    printf '%s\n' '[plugins."io.containerd.grpc.v1.cri".containerd.runtimes.second]' 'runtime_type = "io.containerd.runc.v2"' \
+        >/etc/kontiki/containerd.d/second.toml
+    shows second kubectl get runtimeclass second -o 'jsonpath={.handler}'
+    [ "$(systemctl show --property MainPID --value kontiki-containerd)" != "$daemon" ] || fail "containerd was not restarted"
+    [ "$(pgrep -of '^httpd .* /left$')" = "$pid" ] || fail "the container was restarted"
+}
+
 # pods_connect DEVICE: the device is the one that carries the packets between the hosts.
 pods_connect() {
     step "pods see each other's addresses through $1"
@@ -165,6 +176,14 @@ outside_connects() {
     # The holder of that address once opened all node ports there.
     shows '*refused*' get outside 10.0.0.240:30081
     for host in one two; do shows '*TCP  10.0.0.240:80 rr*' on $host ipvsadm -Ln; done
+}
+
+address_changes() {
+    step "the worker follows its host to another address"
+    on two sed -i 's|10.0.0.12/24|10.0.0.22/24|' /etc/systemd/network/eth0.network
+    on two networkctl reload
+    shows 10.0.0.22 kubectl get node two -o 'jsonpath={.status.addresses[0].address}'
+    pods_connect kontiki-vxlan
 }
 
 # The pod `right` admits the pod `left` only.

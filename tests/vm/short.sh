@@ -1,7 +1,10 @@
 #!/bin/sh
-# Two unprepared hosts with IPVS and VXLAN: the installation, Services, the address of a load balancer, and a NetworkPolicy.
+# Two unprepared hosts with IPVS and VXLAN: the installation, Services, the address of a load balancer, restarts,
+# a NetworkPolicy, and changes of the host.
 # shellcheck source=tests/vm/lib.sh
 . /story/lib.sh
+# shellcheck source=tests/vm/restarts.sh
+. /story/restarts.sh
 
 is_unprepared
 install_hosts '' '--cni vxlan'
@@ -9,6 +12,9 @@ start_peers
 pods_connect kontiki-vxlan
 has_slice
 outside_connects
+restarts_are_invisible
 isolate
 policy_holds
+runtime_follows
+address_changes
 step "done"

@@ -16,7 +16,8 @@ const HOSTS: [&str; 5] = ["first", "worker", "second", "third", "spare"];
 #[test]
 fn one_command_upgrades_all_hosts_and_another_goes_back() -> Result<()> {
     if std::env::var_os("KONTIKI_DOCS_FULL").is_none() {
-        return play(&HOSTS[..2], &old(), &["start_pod", "short", "back"]);
+        let story = ["start_pod", "start_clients", "short", "back", "count_failures"];
+        return play(&HOSTS[..2], &old(), &story);
     }
 
     let story = [
@@ -35,6 +36,18 @@ fn one_command_upgrades_all_hosts_and_another_goes_back() -> Result<()> {
         "",
         &["start_pod", "with_witness"],
     )
+}
+
+#[test]
+fn clients_do_not_notice_the_upgrade_of_three_servers_or_of_one() -> Result<()> {
+    if std::env::var_os("KONTIKI_DOCS_FULL").is_none() {
+        skipped::report!("KONTIKI_DOCS_FULL is not set");
+        return Ok(());
+    }
+
+    let story = |upgrade| ["start_clients", upgrade, "count_failures"];
+    play(&["first", "second", "third"], &old(), &story("three_servers"))?;
+    play(&["alone"], &old(), &story("alone"))
 }
 
 #[test]
@@ -132,7 +145,13 @@ fn play(names: &[&'static str], old: &str, story: &[&'static str]) -> Result<()>
         machines[host].play(&step("prepare")?).context(*name)?;
     }
 
-    story
-        .iter()
-        .try_for_each(|part| machines[0].play(&step(part)?).context(*part))
+    for part in story {
+        machines[0].play(&step(part)?).context(*part)?;
+    }
+
+    if let Ok(figures) = std::fs::read_to_string(folder.path().join("clients")) {
+        eprintln!("the clients on {}:\n{figures}", names.join(", "));
+    }
+
+    Ok(())
 }

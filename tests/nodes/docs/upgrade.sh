@@ -14,7 +14,7 @@ declare -A formats=([worker]=deb [second]=rpm)
 first=first
 [ -z "$old" ] || first='@(first|1)'
 declare -A addresses=([first]=10.0.0.11 [worker]=10.0.0.12 [second]=10.0.0.13 [third]=10.0.0.14 [spare]=10.0.0.15)
-addresses+=([witness]=${addresses[third]} [fresh]=10.0.0.16)
+addresses+=([witness]=${addresses[third]} [fresh]=10.0.0.16 [alone]=${addresses[first]})
 # The hosts of the long stories. Each machine has a folder with its name.
 hosts=(first worker second third spare) servers=(first second third) nodes=(worker second third spare)
 [ ! -d "$shared/witness" ] || hosts=(first worker second witness spare) servers=(first second) nodes=(worker second spare)
@@ -119,14 +119,18 @@ prepare() {
         install_package "$format"
         installer=/usr/bin/kontiki installed=/usr/bin/kontiki
     fi
+    setsid python3 tests/scripts/descriptor_store.py hold /run/kontiki.store >/run/store.log 2>&1 &
+    eventually test -S /run/kontiki.store
     case $(hostname) in
-        first)
+        first | alone)
             make_release
             ssh-keygen -q -t ed25519 -N '' -f "$shared/key"
             echo "* $(cat "$shared/key.pub")" >"$shared/known_hosts"
             printf '%s\n' "IdentityFile $shared/key" "UserKnownHostsFile $shared/known_hosts" 'KexAlgorithms curve25519-sha256' \
                 'Ciphers aes128-gcm@openssh.com' >"$shared/ssh_config"
-            "$shared/old/kontiki" install server --no-agent --no-check
+            local node=(--no-agent)
+            [ "$(hostname)" = first ] || node=()
+            "$shared/old/kontiki" install server "${node[@]}" --no-check
             cp /var/lib/kontiki/server/*-token "$shared"
             [ -n "$early" ] || "$shared/old/kontiki" token create --role witness >"$shared/witness-token"
             ;;
@@ -137,7 +141,7 @@ prepare() {
         witness) "$installer" install witness "${join[@]}" "$shared/witness-token" ;;
         *) "$installer" install server "${join[@]}" "$shared/join-token" ;;
     esac
-    if [ -n "$old" ] && [ -S $own ]; then ctr --address $own "${image[@]}"; fi
+    if [ -S $own ]; then ctr --address $own "${image[@]}"; fi
     start_ssh $installed
 }
 
@@ -235,9 +239,14 @@ back() {
     # The package manager can upgrade what the way back has installed, and the service follows it.
     recorded 1.0.0 second
     on second rpm --upgrade "$shared"/release/*.rpm
+    # It also completes the unit of version 0.4.0.
+    local unit=/etc/systemd/system/kontiki.service
+    on worker "grep -v '^#' $unit >/run/unit && sed -i -E '/^(#|FileDescriptorStoreMax|NotifyAccess|ExecStartPre)/d' $unit"
     on worker dpkg --install "$shared"/release/*.deb
+    on worker diff /run/unit $unit
     eventually run new second worker
 }
 
+. tests/nodes/docs/upgrade_clients.sh
 . tests/nodes/docs/upgrade_load.sh
 "$1"

@@ -376,3 +376,27 @@ async fn a_client_that_waits_for_a_silent_resolver_leaves_room_for_the_others() 
     let reply = resolver.reply(&other, [127, 0, 0, 2].into(), true).await;
     assert_eq!(shown(&reply.expect("a reply")), "NoError udp");
 }
+
+#[test]
+fn other_nodes_may_ask_from_their_own_address_only_with_another_cni_plugin() {
+    let admitted = |clients: AllowedClients| {
+        let resolver = DnsResolver::new(DnsZone::new("cluster.local"), Vec::new()).only_for(clients);
+
+        let node = crate::dns_fallback::ResolverNode {
+            internal_addresses: vec![[192, 0, 2, 7].into()],
+            ..Default::default()
+        };
+
+        resolver.nodes.set("other", Some(node));
+        let [node, stranger] = [7, 6].map(|last| resolver.admits([192, 0, 2, last].into()));
+        assert!(!stranger);
+
+        resolver.nodes.set("other", None);
+        assert!(!resolver.admits([192, 0, 2, 7].into()));
+        node
+    };
+
+    let foreign = crate::ForeignPods::outside(&[]);
+    assert!(admitted(AllowedClients::Plugged(Vec::new(), foreign)));
+    assert!(!admitted(AllowedClients::Local(Vec::new())));
+}
