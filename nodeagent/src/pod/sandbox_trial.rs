@@ -7,7 +7,7 @@ use std::sync::PoisonError;
 use std::time::{Duration, Instant};
 
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Pod, PodSpec};
+use k8s_openapi::api::core::v1::{Container, Pod, PodSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use proto::cri::DnsConfig;
 
@@ -210,7 +210,11 @@ fn trial_pod() -> Pod {
             uid: Some(NAME.to_owned()),
             ..ObjectMeta::default()
         },
-        spec: Some(PodSpec::default()),
+        // The limits of a pod are the sums of its containers', so one without containers would get no memory.
+        spec: Some(PodSpec {
+            containers: vec![Container::default()],
+            ..PodSpec::default()
+        }),
         status: None,
     }
 }
