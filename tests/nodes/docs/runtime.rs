@@ -20,11 +20,17 @@ fn installations_start_their_own_containerd_or_keep_the_runtime_they_have() {
 /// Plays the parts of `runtime.sh` side by side, each on its own machine.
 fn play() -> Result<()> {
     let folder = tempfile::tempdir()?;
-    let hosts = Hosts::make(2)?;
     let programs = std::env::var("CONTAINERD").unwrap_or_default();
+    let mut names = vec!["own", "foreign"];
+
+    if !programs.is_empty() {
+        names.push("series");
+    }
+
+    let hosts = Hosts::make(names.len())?;
     let mut parts = Vec::new();
 
-    for (host, name) in ["own", "foreign"].into_iter().enumerate() {
+    for (host, name) in names.into_iter().enumerate() {
         let machine = Machine::start(&hosts, host, name, &folder.path().join(name))?;
 
         parts.push((
