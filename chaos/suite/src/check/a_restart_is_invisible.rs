@@ -1,12 +1,14 @@
 //! While the process of one host is killed, hangs or restarts, no request by name, to a Service or to an Ingress fails.
 
 use super::verdict::CheckVerdict;
-use crate::history::{HistoryEntry, HistoryFact};
+use crate::history::{ClientRoute, HistoryEntry, HistoryFact, RunMicros, SECOND};
 
 /// The faults that affect only the processes of Kontiki, and whose detail names the hosts that are down together.
 const STOPS: [&str; 4] = ["kill", "agent-killed", "pause", "server-lost"];
 /// This fault names all servers, and stops one at a time.
 const ROLLING: &str = "rolling-restart";
+/// A fault ends when the API of its host is ready. The ingress opens its ports later, and no systemd holds them meanwhile.
+const INGRESS_START_MAX: RunMicros = 5 * SECOND;
 
 pub fn check(history: &[HistoryEntry], verdict: &mut CheckVerdict) {
     let faults: Vec<&HistoryEntry> = history
@@ -15,12 +17,17 @@ pub fn check(history: &[HistoryEntry], verdict: &mut CheckVerdict) {
         .collect();
 
     for request in history {
-        if !matches!(request.fact, HistoryFact::Asked { .. }) {
+        let HistoryFact::Asked { route, .. } = request.fact else {
             continue;
-        }
+        };
+
+        let start = match route {
+            ClientRoute::Ingress => INGRESS_START_MAX,
+            ClientRoute::Name | ClientRoute::Service => 0,
+        };
 
         let mut evidence = faults.clone();
-        evidence.retain(|fault| fault.began <= request.ended && request.began <= fault.ended);
+        evidence.retain(|fault| fault.began <= request.ended && request.began <= fault.ended + start);
 
         let is_promised = match evidence.as_slice() {
             [] => true,
@@ -48,7 +55,7 @@ fn stops_one_process(fault: &HistoryEntry) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::history::{ClientRoute, EntryOutcome, InjectionOutcome};
+    use crate::history::{EntryOutcome, InjectionOutcome};
 
     /// Whether a lookup that fails during these faults breaks the promise.
     fn is_broken(faults: &[(&str, &str)]) -> bool {
