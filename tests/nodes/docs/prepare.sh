@@ -85,8 +85,14 @@ world_a_registry_has_busybox() {
 
 world_the_encryption_key_is_lost() { rm /var/lib/kontiki/server/encryption.key; }
 
-# The machines share no file system, so the disk with the backups passes through the folder of the test.
-world_the_disk_of_backups_is_detached() { cp -a /var/backups/kontiki "$HOME/../../detached"; }
+# The host shuts down first, so that its archive has the last write. The machines share no file system, so the disk with the
+# backups passes through the folder of the test.
+world_the_disk_of_backups_is_detached() {
+    server=$(cat /run/kontiki.pid)
+    kill "$server"
+    while grep -qs '^State:.[^ZX]' "/proc/$server/status"; do sleep 0.1; done
+    cp -a /var/backups/kontiki "$HOME/../../detached"
+}
 
 world_the_disk_of_backups_is_attached() {
     mkdir -p /var/backups
