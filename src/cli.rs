@@ -48,6 +48,7 @@ mod separate;
 mod server;
 mod server_dir;
 mod settings;
+mod start_files;
 mod status;
 mod table;
 #[cfg(test)]
@@ -227,7 +228,7 @@ impl Cli {
         let progress = command::progress::ProgressReporter::new(self.log.quiet);
 
         match self.verb {
-            CliVerb::Dev(dev) => dev.run(),
+            CliVerb::Dev(dev) => dev.run(&progress),
             CliVerb::Server(server) => server.run(),
             CliVerb::Check(check) => check.run(&built(), &progress),
             CliVerb::Install { verb } => verb.run(&built(), &progress),

@@ -14,6 +14,7 @@ mod disks;
 mod for_tests;
 mod health;
 mod host_shutdown;
+mod host_watch;
 mod images;
 mod kubelet;
 mod leading;
@@ -60,6 +61,7 @@ pub use addressing::{NodeAddressing, NodePortAddresses};
 pub use agent::{AgentConfig, AgentHandle};
 pub use audit::AuditConfig;
 pub use for_tests::TestServer;
+pub use host_watch::HostWatch;
 pub use node::{NodeConfig, NodeProfile};
 
 /// The configuration of a server.
@@ -215,6 +217,7 @@ impl ServerHandle {
         let store = prepared.store.clone();
         let stop = CancellationToken::new();
         let mut tasks = tokio::task::JoinSet::new();
+        volumes::serve_restores(&mut tasks, &mut prepared, &stop);
         let dir = prepared.config.data_dir.as_deref();
         let lineage = &prepared.material.lineage;
         let users = succession::KeyConsumers::new(dir, lineage, &api, &prepared.tokens)?;

@@ -7,7 +7,8 @@
 //! 3. `zone` answers for the names of the cluster. It is pure; `input` computes its records from Services and EndpointSlices.
 //! 4. `forward` sends a query for any other name to other resolvers, and `cache` keeps their replies.
 //!
-//! `settings` and `custom` say which resolvers these are, and `silence` notices that they do not respond. `counts` has the metrics.
+//! `upstreams`, `settings` and `custom` say which resolvers these are, and `silence` notices that they do not respond. `counts` has
+//! the metrics.
 //!
 //! Upstream: `github.com/coredns/coredns/plugin/kubernetes`.
 
@@ -22,6 +23,7 @@ mod message;
 mod server;
 mod settings;
 mod silence;
+mod upstreams;
 mod zone;
 
 pub use clients::AllowedClients;
@@ -30,6 +32,7 @@ pub use custom::CustomCorefile;
 pub use forward::DnsRoutes;
 pub use input::{records_of_service, records_of_slice};
 pub use message::{AliasReply, QueryOutcome, answer};
-pub use server::{DnsResolver, DnsSockets, serve, system_resolvers};
+pub use server::{DnsResolver, DnsSockets, serve};
 pub(crate) use settings::follow_settings;
+pub use upstreams::{DnsUpstreams, OwnDnsAddresses};
 pub use zone::{DnsZone, EndpointRecord, QueryType, RecordData, ServiceRecords, ZoneAnswer};

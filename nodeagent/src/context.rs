@@ -1,6 +1,6 @@
 //! The state that all workers of one agent share.
 
-use std::sync::{Arc, RwLock};
+use std::sync::{Arc, Mutex, RwLock};
 
 use k8s_openapi::api::core::v1::Pod;
 use tokio::sync::{Notify, watch};
@@ -13,6 +13,7 @@ use crate::host::facts::HostFacts;
 use crate::images::ImagePuller;
 use crate::locks::KeyedLocks;
 use crate::model::pressure::NodePressure;
+use crate::model::sandbox_failures::SandboxFailures;
 use crate::model::spec;
 use crate::objects::PodObjectCache;
 use crate::options::PodRules;
@@ -45,6 +46,9 @@ pub struct AgentContext {
     pub node_pressure: watch::Sender<NodePressure>,
     /// Notified when CPUs become exclusive or shared.
     pub cpus_changed: Notify,
+    /// Notified when a pod gets no sandbox.
+    pub sandbox_failed: Notify,
+    pub sandbox_failures: Mutex<SandboxFailures>,
 }
 
 impl AgentContext {

@@ -61,6 +61,7 @@ mod usage;
 mod volume_commands;
 mod volumes;
 
+pub use host::capacity::HostCapacity;
 pub use images::{
     HOSTS_DIR, ImageFiles, ImageName, ImageSources, ManifestSource, PROVIDERS_DIR, PullLogin, RegistryTls,
 };
@@ -312,6 +313,7 @@ async fn run_tasks(
         retrying("eviction", || Box::pin(pressure::evict::run(context, pods))),
         retrying("pushed-images", || Box::pin(context.images.release_pushed())),
         retrying("cpu-sets", || hardware::cpusets::run(context)),
+        retrying("sandbox-trial", || Box::pin(pod::sandbox_trial::run(context))),
         context.devices.listen(&device_plugins),
         retrying("pod-resources", || Box::pin(hardware::pod_resources::serve(
             context, pods
@@ -395,6 +397,8 @@ async fn build_context(
         pauses: Default::default(),
         node_pressure: Default::default(),
         cpus_changed: Default::default(),
+        sandbox_failed: Default::default(),
+        sandbox_failures: Default::default(),
     }
 }
 

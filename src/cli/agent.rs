@@ -6,12 +6,11 @@ use std::path::PathBuf;
 use clap::Args;
 use clap::builder::ArgPredicate;
 use command::failure::{Failure, FailureCode};
-use command::process::run;
-use kontiki_cluster::config::address::HostAddresses;
+use command::process::{run, signalled};
 use kontiki_cluster::config::cluster::{ClusterFlags, RequestedSettings};
 use kontiki_cluster::config::files::HostSettings;
 use kontiki_cluster::node::AGENT_PORT;
-use kontiki_cluster::worker::{JoinTarget, TunnelMode};
+use kontiki_cluster::worker::{JoinTarget, TunnelMode, has_joined};
 use kontiki_host::data_disk::DataDisk;
 use kontiki_host::own_runtime;
 use kontiki_host::role::ServiceRole;
@@ -20,13 +19,16 @@ use netproxy::ProxyMode;
 use super::node::{NodeFlags, node_name};
 use super::separate::KubeletFlags;
 use super::server::{listen, with_fix};
+use super::start_files::StartFiles;
 use super::token::TokenFlags;
-use crate::compose::{AgentConfig, AgentHandle};
+use crate::compose::{AgentConfig, AgentHandle, HostWatch};
 
 /// Flags of `kontiki agent`.
 #[derive(Debug, Args)]
 #[command(mut_arg("cni", |cni| cni.default_value_if("kubeconfig", ArgPredicate::IsPresent, "none")))]
 pub(super) struct AgentArgs {
+    #[command(flatten)]
+    files: StartFiles,
     /// Configuration file with these flags as keys, without --; by default /etc/kontiki/config.yaml and
     /// /etc/kontiki/config.d/*.yaml are read.
     #[arg(long, env = "KONTIKI_CONFIG", value_name = "FILE")]
@@ -42,7 +44,7 @@ pub(super) struct AgentArgs {
     /// Name of this node; the host name if not given.
     #[arg(long)]
     name: Option<String>,
-    /// Address of this node, which the other hosts reach; by default the one that this host sends from.
+    /// Address of this node, which the other hosts reach; by default the one that this host sends from when it joins.
     #[arg(long, value_name = "ADDRESS")]
     node_ip: Option<IpAddr>,
     /// When this node opens a connection through which the servers get logs and run exec: always, never, or with auto if a
@@ -83,11 +85,16 @@ impl AgentArgs {
             None => None,
         };
 
+        let inputs = self.files.inputs();
+
         if self.kubelet.kubeconfig.is_none() {
             DataDisk::new(&self.data_dir, ServiceRole::Agent, None).wait();
         }
 
-        let address = HostAddresses::read().node_address(self.node_ip)?;
+        let dir = self.data_dir.join("agent");
+        let joins = if has_joined(&dir) { None } else { self.join.as_deref() };
+        let mut watch = HostWatch::new(&dir, joins, self.node_ip.into_iter().collect(), inputs)?;
+        let address = watch.host.node_address(self.node_ip)?;
 
         // Checked before the cluster knows this node. The node agent listens on it later.
         drop(listen(address, AGENT_PORT, None)?);
@@ -109,17 +116,25 @@ impl AgentArgs {
             return self.kubelet.run(kubeconfig, node, &cluster);
         }
 
+        watch.add_node(&node);
+
+        if self.name.is_none() {
+            watch.add_host_name();
+        }
+
         let config = AgentConfig {
-            data_dir: self.data_dir.join("agent"),
+            data_dir: dir,
             join,
             node,
             cluster,
         };
 
-        run(async {
+        let end = run(async {
             let mut agent = AgentHandle::start(config).await?;
             agent.log_node();
-            agent.until_stopped().await
-        })
+            agent.until(watch.until(signalled())).await
+        })?;
+
+        end.finish()
     }
 }

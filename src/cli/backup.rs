@@ -1,5 +1,6 @@
 //! `kontiki backup`. A running server writes backups; the verbs that read them need none.
 
+mod listing;
 mod reading;
 mod writing;
 
@@ -15,7 +16,8 @@ use controller_runtime::{DeleteOptions, ResourceType};
 use jiff::{SignedDuration, Span, SpanRelativeTo, Timestamp};
 use json_tree::{Value, json};
 use kontiki_backup::boot::boot;
-use kontiki_backup::folder::{self, ArchivePosition};
+use kontiki_backup::destination::{verify_latest_objects, verify_objects};
+use kontiki_backup::folder;
 use kontiki_backup::history;
 use kontiki_backup::moment::RestoreTarget;
 use kontiki_backup::request::{BackupReport, BackupRequest};
@@ -210,7 +212,7 @@ impl BackupCommandArgs {
                 keys,
                 connection,
             } => {
-                let (json, text) = list(&dir)?;
+                let (json, text) = listing::list(&dir)?;
                 let keys = keys.as_deref().map(ExportedKeys::read).transpose()?;
 
                 let data = reading::VolumeRepositories {
@@ -356,50 +358,6 @@ async fn unschedule(connection: &ConnectionFlags) -> CommandOutput {
     ))
 }
 
-fn list(dir: &Path) -> CommandOutput {
-    let backups = folder::list(dir)?;
-    let mut listed = Vec::new();
-    let width = backups.iter().map(|backup| backup.name.len()).max().unwrap_or(0);
-
-    let mut text = format!(
-        "{:width$}  {:20}  {:20}  VERIFIED  VERSION  REVISIONS",
-        "NAME", "FROM", "UNTIL"
-    );
-
-    for backup in backups {
-        let reach = backup
-            .reach(RestoreTarget::Latest)
-            .and_then(ArchivePosition::whole)
-            .ok()
-            .map(|ArchivePosition { time, revision, .. }| (time, revision));
-
-        let mut entry = json!(backup);
-        entry["until"] = json!(reach.map(|(time, revision)| json!({"time": time, "revision": revision})));
-
-        let (until, last) = reach.map_or(("damaged".to_owned(), backup.revision), |(time, last)| {
-            (format!("{time:.0}"), last)
-        });
-
-        let folder::Backup {
-            name,
-            time,
-            version,
-            revision,
-            verified,
-            ..
-        } = backup;
-
-        text += &format!(
-            "\n{name:width$}  {time:.0}  {until:20}  {:8}  {version:7}  {revision}-{last}",
-            if verified.is_some() { "yes" } else { "no" }
-        );
-
-        listed.push(entry);
-    }
-
-    Ok((listed.into(), text))
-}
-
 impl BackupLocationArgs {
     fn find(&self) -> Result<folder::Backup, Failure> {
         let mut backups = folder::list(&self.dir)?;
@@ -461,7 +419,12 @@ impl BackupLocationArgs {
         let mut backup = self.find()?;
         let keys = keys.map(ExportedKeys::read).transpose()?;
 
-        let checked = backup.load(RestoreTarget::Latest).and_then(|loaded| {
+        let loaded = match self.name {
+            Some(_) => verify_objects(&self.dir, &backup),
+            None => verify_latest_objects(&self.dir, &backup),
+        };
+
+        let checked = loaded.and_then(|loaded| {
             keys.as_ref()
                 .map(|keys| keys.check(loaded.state.view()))
                 .transpose()?;

@@ -8,10 +8,11 @@ use clap::{Args, Command};
 use command::failure::{Failure, FailureCode, FailureContext};
 use command::output::answer;
 use command::process::{run, signals};
-use kontiki_cluster::config::address::{self, ListenScope, ServerAddresses};
+use kontiki_cluster::config::address::{ListenScope, ServerAddresses};
 use kontiki_cluster::config::cluster::{ClusterFlags, RequestedSettings};
 use kontiki_cluster::config::files::HostSettings;
-use kontiki_cluster::peers::{JoinClient, PeersConfig};
+use kontiki_cluster::host_watch::StartInputs;
+use kontiki_cluster::peers::{JoinClient, PeersConfig, has_joined};
 use kontiki_host::data_disk::DataDisk;
 use kontiki_host::own_runtime;
 use kontiki_host::role::ServiceRole;
@@ -20,12 +21,15 @@ use netproxy::{ProxyMode, VirtualIp};
 use super::access::AccessFlags;
 use super::audit::AuditFlags;
 use super::node::{NodeFlags, node_name};
+use super::start_files::StartFiles;
 use super::token::TokenFlags;
-use crate::compose::{AdminPermissions, NodeConfig, ServerConfig, ServerExtras, ServerHandle};
+use crate::compose::{AdminPermissions, HostWatch, NodeConfig, ServerConfig, ServerExtras, ServerHandle};
 
 /// Flags of `kontiki server`.
 #[derive(Debug, Args)]
 pub(super) struct ServerArgs {
+    #[command(flatten)]
+    files: StartFiles,
     /// Configuration file with these flags as keys, without --; by default /etc/kontiki/config.yaml and
     /// /etc/kontiki/config.d/*.yaml are read.
     #[arg(long, env = "KONTIKI_CONFIG", value_name = "FILE")]
@@ -112,12 +116,14 @@ impl ServerArgs {
                 .fix("run it with sudo, or without a worker node: --no-agent; for tests: kontiki dev"));
         }
 
+        let inputs = self.files.inputs();
         DataDisk::new(&self.data_dir, ServiceRole::Server, Some(&self.kubeconfig)).wait();
         let listener = listen(self.bind, self.port, Some("--port"))?;
         let peer_listener = listen(self.bind, self.peer_port, Some("--peer-port"))?;
-        let host = address::HostAddresses::read();
+        let mut watch = self.watch(inputs)?;
         let bound = ListenScope::of(&listener)?;
-        let addresses = ServerAddresses::choose(bound, self.advertise_address, self.node_ip, &host)?;
+        let addresses = ServerAddresses::choose(bound, self.advertise_address, self.node_ip, &watch.host)?;
+        watch.add_address(addresses.advertise);
 
         let vip = self
             .vip
@@ -139,6 +145,7 @@ impl ServerArgs {
         };
 
         if let Some(node) = &node {
+            watch.add_node(node);
             own_runtime::refresh(&node.runtime_endpoint, node.cni_conf_dir.is_some());
         }
 
@@ -178,7 +185,7 @@ impl ServerArgs {
             peers: Some(peers),
         };
 
-        run(async {
+        let end = run(async {
             let mut server = ServerHandle::start(config).await?;
 
             if let Some(vip) = vip {
@@ -188,8 +195,19 @@ impl ServerArgs {
             let stopped = signals()?;
             answer(&format!("export KUBECONFIG={}", self.kubeconfig.display()))?;
             server.log_node();
-            server.until(stopped).await
-        })
+            server.until(watch.until(stopped)).await
+        })?;
+
+        end.finish()
+    }
+
+    /// Reads the addresses of this host. A server that joins prefers the one of the route to its cluster.
+    fn watch(&self, inputs: StartInputs) -> Result<HostWatch, Failure> {
+        let dir = self.data_dir.join("server");
+        let joins = if has_joined(&dir) { None } else { self.join.as_deref() };
+        let pinned = [self.advertise_address, self.node_ip, Some(self.bind)];
+
+        HostWatch::new(&dir, joins, pinned.into_iter().flatten().collect(), inputs)
     }
 
     /// The cluster to join, if `--join` is given.

@@ -163,9 +163,17 @@ impl AgentHandle {
     ///
     /// # Errors
     /// A component failed and cannot recover.
-    pub async fn until_stopped(mut self) -> Result<(), Failure> {
+    pub async fn until_stopped(self) -> Result<(), Failure> {
+        self.until(signalled()).await
+    }
+
+    /// Runs until a future ends, and returns its result.
+    ///
+    /// # Errors
+    /// The future or a component failed.
+    pub async fn until<T>(mut self, ended: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
         let result = tokio::select! {
-            signal = signalled() => signal,
+            ended = ended => ended,
             Some(failure) = self.failed.recv() => Err(failure),
         };
 

@@ -253,7 +253,7 @@ pub(super) fn spawn(
     check_mode(node.proxy_mode)?;
     let mut options = agent_options(&node, cluster);
     options.volume_disk.clone_from(&clients.volume_disk);
-    let resolvers = super::kubelet::apply(&mut options)?;
+    let resolv_conf = super::kubelet::apply(&mut options)?;
     let addresses = network::addresses(node.address, node.ipv6, cluster)?;
     options.node_ip_secondary = addresses.get(1).copied();
     let openings = node.profile.addressing.openings(&addresses, cluster);
@@ -315,7 +315,10 @@ pub(super) fn spawn(
         pod_cidrs,
         foreign_pods,
         mode: node.proxy_mode,
-        upstreams: resolvers.unwrap_or(node.name_servers),
+        upstreams: netproxy::dns::DnsUpstreams {
+            file: resolv_conf,
+            fixed: node.name_servers,
+        },
         metrics: metrics.proxy.clone(),
         verdict,
     };
@@ -455,6 +458,8 @@ fn spawn_features(
 
     if node.features.has(OptionalComponent::Ingress) {
         tasks.spawn(restarting("ingress-proxy", stop.clone(), serve).map(drop));
+    } else {
+        netproxy::held_sockets::keep_listeners(&std::collections::BTreeSet::new());
     }
 
     for task in [
@@ -520,7 +525,7 @@ pub(super) async fn log_start(client: kube::Client, name: String, socket: PathBu
             socket = %socket.display(),
             %error,
             "no container runtime found, so this server runs no pods yet; its API is available, and its node joins when \
-             the runtime answers. To install one on Debian or Ubuntu: apt-get install containerd runc \
+             the runtime answers. To install one on Debian or Ubuntu: apt-get satisfy containerd runc \
              containernetworking-plugins. To run without a node: --no-agent"
         );
     }

@@ -16,7 +16,8 @@ fn mixed_faults_break_no_guarantee() -> Result<()> {
 
 #[test]
 fn a_witness_keeps_the_writes_of_lost_leaders() -> Result<()> {
-    run("witness", 30, &["--agents", "0", "--workloads", "set,register"])
+    let workloads = "set,register,clients";
+    run("witness", 30, &["--agents", "0", "--workloads", workloads])
 }
 
 #[test]

@@ -73,6 +73,11 @@ UNIT = Stage(
             steps=[cargo_test('--lib -- operations::model tests::backups tests::transfers', KONTIKI_FULL='1')],
         ),
         Part(
+            'long-archive',
+            shows='the requests of a restore from an archive of six hours',
+            steps=[cargo_test('--lib -- --nocapture a_restore_requests_what_it_needs_once', KONTIKI_FULL='1')],
+        ),
+        Part(
             'mutations',
             shows='100,000 mutations of each fuzzing input',
             steps=[cargo_test('--test corpus changed', KONTIKI_FUZZ_MUTATIONS='100000')],
@@ -250,9 +255,15 @@ NODES = Stage(
         ),
         Part(
             'way-back',
-            shows='30 seeds of an operator who changes, deletes and restores an application',
+            shows='30 seeds of an operator who changes, deletes and restores an application, also while things go wrong',
             takes=patterns('tests::nodes scenarios::random_operators'),
             steps=[node_tests('scenarios::random_operators')],
+        ),
+        Part(
+            'many-claims',
+            shows='the reads of volumes for the deletion of 10 claims, and of 100',
+            takes=patterns('tests::nodes scenarios::many_deleted_claims'),
+            steps=[node_tests('scenarios::many_deleted_claims')],
         ),
         Part(
             'host-disks',
@@ -667,6 +678,7 @@ CHAOS = Stage(
             steps=[
                 BUILD_OPTIMIZED,
                 chaos('mixed --time 30m'),
+                chaos('restarts --time 3m --agents 1 --out $target/chaos-restarts'),
                 chaos('control --time 5m --seed 1 --out $target/chaos-control'),
                 Needs(
                     variable('UPSTREAM'),

@@ -49,6 +49,8 @@ pub enum ClusterBug {
     DependentsKept,
     /// Ends all old pods of a Deployment before it starts new ones.
     UpdateAtOnce,
+    /// Lets no other node answer the lookups of a node whose process is down.
+    OnlyOwnResolver,
     /// Removes the finalizers of a deleted object.
     FinalizerIgnored,
     /// Restores the state of the server that was the last one to run.
@@ -87,6 +89,7 @@ impl ClusterBug {
             Self::QuotaTooWide => (ChaosWorkload::Quota, "quota holds"),
             Self::DependentsKept => (ChaosWorkload::Orphans, "only garbage is collected"),
             Self::UpdateAtOnce => (ChaosWorkload::Service, "a service keeps answering"),
+            Self::OnlyOwnResolver => (ChaosWorkload::Clients, "a restart is invisible"),
             Self::FinalizerIgnored => (ChaosWorkload::Finalizer, "finalizers hold"),
             Self::LatestByClock => (ChaosWorkload::Backup, "a restore is complete"),
             Self::RetainIgnored => (ChaosWorkload::Volume, "a volume keeps its data"),

@@ -27,6 +27,13 @@ const ALSO_FOR_VOLUMES: [ClusterFault; 7] = [
     ClusterFault::PacketLoss,
 ];
 
+/// The faults that an application must not notice.
+const FOR_RESTARTS: [ClusterFault; 3] = [
+    ClusterFault::Kill,
+    ClusterFault::RollingRestart,
+    ClusterFault::AgentKilled,
+];
+
 /// The faults that last, and hit the host of an application.
 const FOR_OUTAGES: [ClusterFault; 4] = [
     ClusterFault::AgentKilled,
@@ -55,6 +62,7 @@ pub enum ClusterFault {
     SlowDisk,
     FullDisk,
     LostWrites,
+    Rollback,
     Membership,
     Transfer,
     ContainerdKilled,
@@ -80,7 +88,9 @@ pub enum Scenario {
     Network,
     /// Killed, paused and restarted servers.
     Processes,
-    /// Slow and full disks, and power cuts.
+    /// Killed and restarted servers and agents, while clients use names, a Service and an Ingress.
+    Restarts,
+    /// Slow and full disks, power cuts, and disks that go back in time.
     Disks,
     /// Clocks that jump and drift.
     Clocks,
@@ -128,7 +138,7 @@ impl ClusterFault {
         match self {
             Self::Kill | Self::Pause | Self::RestartStorm | Self::RollingRestart => Scenario::Processes,
             Self::ClockJump | Self::ClockDrift => Scenario::Clocks,
-            Self::SlowDisk | Self::FullDisk | Self::LostWrites => Scenario::Disks,
+            Self::SlowDisk | Self::FullDisk | Self::LostWrites | Self::Rollback => Scenario::Disks,
             Self::Membership | Self::Transfer | Self::AddressChanged => Scenario::Members,
             Self::ContainerdKilled | Self::AgentKilled | Self::NodeDeleted => Scenario::Nodes,
             Self::HostCutOff | Self::HostPowerCut | Self::HostLost => Scenario::Volumes,
@@ -145,6 +155,7 @@ impl Scenario {
             (Self::Status | Self::Mixed, Self::Witness) => false,
             (Self::Status, _) => true,
             (Self::Outages, _) => FOR_OUTAGES.contains(fault),
+            (Self::Restarts, _) => FOR_RESTARTS.contains(fault),
             (Self::Mixed, other) => other != Self::Volumes,
             (Self::Control, Self::Network | Self::Processes) => true,
             (Self::Volumes, _) if ALSO_FOR_VOLUMES.contains(fault) => true,

@@ -23,10 +23,9 @@ pub async fn follow_settings(client: Client, resolver: Arc<DnsResolver>, domain:
     let settings = caches.follow::<UntypedObject>(views::settings("kube-dns"), |_| true);
     let custom = caches.follow::<UntypedObject>(views::settings(CustomCorefile::NAME), |_| true);
     let mut valid = DnsRoutes::default();
+    caches.listed().await;
 
     loop {
-        caches.changed().await;
-
         match DnsRoutes::parse(&settings.all().pop().unwrap_or_default().data) {
             Ok(routes) => valid = routes,
             Err(why) => {
@@ -47,5 +46,7 @@ pub async fn follow_settings(client: Client, resolver: Arc<DnsResolver>, domain:
         }
 
         resolver.route(valid.clone().with(custom));
+        resolver.routes_loaded.cancel();
+        caches.changed().await;
     }
 }

@@ -44,31 +44,44 @@ struct ObjectOperations {
     part: Transaction,
 }
 
-/// Returns false if an object has changed since the plan was made. Objects in `written` are left as they are.
+/// Returns false if an object has changed since the plan was made. Objects in `written` are left as they are. `last` is committed
+/// together with the last part, so the objects are never complete without it.
 pub(crate) async fn write(
     store: &Store,
     whole: Transaction,
+    last: Transaction,
     states: RestoreStates<'_>,
     written: &mut WrittenKeys,
 ) -> Result<bool, ProposeError> {
-    if whole.operations.is_empty() {
+    if whole.operations.is_empty() && last.operations.is_empty() {
         return Ok(true);
     }
 
     if written.is_empty() {
-        match propose(store, whole.clone(), written).await {
+        match propose(store, joined(whole.clone(), last.clone()), written).await {
             Err(ProposeError::TooLarge { .. }) => {}
             result => return result,
         }
     }
 
-    for part in split(whole, states, written) {
+    let mut parts = split(whole, states, written);
+    let final_part = joined(parts.pop().unwrap_or_default(), last);
+    parts.extend((!final_part.operations.is_empty()).then_some(final_part));
+
+    for part in parts {
         if !propose(store, part, written).await? {
             return Ok(false);
         }
     }
 
     Ok(true)
+}
+
+fn joined(mut part: Transaction, last: Transaction) -> Transaction {
+    part.preconditions.extend(last.preconditions);
+    part.operations.extend(last.operations);
+    part.origin = part.origin.or(last.origin);
+    part
 }
 
 async fn propose(store: &Store, part: Transaction, written: &mut WrittenKeys) -> Result<bool, ProposeError> {

@@ -4,13 +4,14 @@
 //! restore reach moments between two snapshots. The files are in a directory or in an object store.
 //!
 //! To follow a backup, start at [`schedule`], which drives the `writer` of each server. To follow a restore, start at
-//! [`request`], which finds the earlier state and has [`selection`] compute the transaction.
+//! [`restore`], which finds the earlier state and has [`selection`] compute the transaction.
 //!
 //! | Modules | Responsibility |
 //! |---|---|
 //! | [`schedule`], `writer`, `pruning` | write the scheduled backups of a server with their archives, and remove old ones |
-//! | [`request`] | executes the commands that a running server receives |
+//! | [`request`], [`restore`], `default_directory` | execute the commands that a running server receives |
 //! | [`moment`], [`history`] | parse `--at`, and find the backup that contains this state |
+//! | [`reader`], `archive`, [`progress`] | download what this state needs, once |
 //! | `earlier`, `server_history` | find the state of a restore in the backups and in the history of the server |
 //! | [`selection`], `batches` | compute the transaction of a restore, and write it |
 //! | [`boot`] | verifies a backup by starting an API server from it |
@@ -18,9 +19,11 @@
 //! | [`tree`], [`images`] | the same for the data of volumes, and for the blobs of pushed images |
 //! | [`destination`], [`free_space`] | notice a directory whose disk is missing, and keep backups from filling a disk |
 
+mod archive;
 mod batches;
 pub mod boot;
 mod bucket;
+mod default_directory;
 pub mod destination;
 mod download;
 mod earlier;
@@ -31,8 +34,11 @@ pub mod history;
 pub mod images;
 pub mod moment;
 mod parts;
+pub mod progress;
 mod pruning;
+pub mod reader;
 pub mod request;
+pub mod restore;
 pub mod schedule;
 pub mod selection;
 mod server_history;

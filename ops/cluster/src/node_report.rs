@@ -5,6 +5,7 @@
 //! object, and the report names no other.
 
 mod disks;
+mod runtime;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -18,8 +19,10 @@ use netproxy::views::NODES;
 use serde::{Deserialize, Serialize};
 
 use crate::certificates;
+use crate::host_watch::{self, HostProblem};
 use disks::DiskMonitor;
 pub use disks::{DiskPurpose, DiskState};
+pub use runtime::{RuntimeTrouble, set_runtime_trouble};
 
 /// The annotation of a Node with its [`NodeReport`].
 pub const ANNOTATION: &str = "kontiki.local/host-report";
@@ -54,6 +57,12 @@ pub struct NodeReport {
     /// The socket of the container runtime, if it refuses connections.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub dead_runtime: Option<String>,
+    /// The other problems of the runtime, with their details.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub runtime: BTreeMap<RuntimeTrouble, String>,
+    /// How the host of an agent differs from its start, with the details. Servers report that themselves.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub host: BTreeMap<HostProblem, String>,
     /// The components of an agent that keep panicking.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub panics: BTreeSet<String>,
@@ -116,6 +125,7 @@ pub async fn keep(client: kube::Client, host: NodeReportSources) {
         };
 
         report.disks = sample_disks(&host, &mut disks).await;
+        report.runtime = runtime::troubles(&host.metrics);
 
         if tokio::net::UnixStream::connect(&host.runtime).await.is_ok() {
             runtime_seen = Instant::now();
@@ -196,6 +206,7 @@ fn sample(agent_dir: Option<&Path>) -> NodeReport {
     };
 
     if let Some(dir) = agent_dir {
+        report.host = host_watch::problems();
         report.certificate = first_certificate(dir);
         report.has_unreadable_certificates = report.certificate.is_none();
 

@@ -157,6 +157,16 @@ fn random_operators_get_the_data_that_a_model_expects() -> Result<()> {
 }
 
 #[test]
+fn random_operators_get_what_the_plan_says_while_things_go_wrong() -> Result<()> {
+    play("mishaps", 1)
+}
+
+#[test]
+fn many_deleted_claims_cost_reads_in_proportion() -> Result<()> {
+    play("deletions", 0)
+}
+
+#[test]
 fn volumes_of_a_driver_are_attached_staged_published_expanded_and_released() -> Result<()> {
     play("storage", 1)
 }

@@ -2,6 +2,7 @@
 
 mod a_backup_is_a_past_state;
 mod a_move_loses_nothing;
+mod a_restart_is_invisible;
 mod a_restore_is_complete;
 mod a_service_keeps_answering;
 mod a_volume_has_one_writer;
@@ -37,7 +38,7 @@ use crate::history::HistoryEntry;
 
 type HistoryCheck = fn(&[HistoryEntry], &mut CheckVerdict);
 
-pub const PROMISES: [(&str, HistoryCheck); 23] = [
+pub const PROMISES: [(&str, HistoryCheck); 24] = [
     ("linearizable objects", linearizable_objects::check),
     ("acknowledged stays", acknowledged_stays::check),
     ("unknown is said", unknown_is_said::check),
@@ -52,6 +53,7 @@ pub const PROMISES: [(&str, HistoryCheck); 23] = [
     ("quota holds", quota_holds::check),
     ("only garbage is collected", only_garbage_is_collected::check),
     ("a service keeps answering", a_service_keeps_answering::check),
+    ("a restart is invisible", a_restart_is_invisible::check),
     ("finalizers hold", finalizers_hold::check),
     ("a restore is complete", a_restore_is_complete::check),
     ("a volume keeps its data", a_volume_keeps_its_data::check),

@@ -20,6 +20,7 @@ mod packet_loss;
 mod partition;
 mod pause;
 mod restart_storm;
+mod rollback;
 mod rolling_restart;
 mod server_lost;
 mod slow_disk;
@@ -233,6 +234,7 @@ fn nemesis(fault: ClusterFault) -> fn(&mut FaultInjection<'_>) -> Result<Injecti
         ClusterFault::SlowDisk => slow_disk::inject,
         ClusterFault::FullDisk => full_disk::inject,
         ClusterFault::LostWrites => lost_writes::inject,
+        ClusterFault::Rollback => rollback::inject,
         ClusterFault::Membership => membership::inject,
         ClusterFault::Transfer => transfer::inject,
         ClusterFault::ContainerdKilled => containerd_killed::inject,

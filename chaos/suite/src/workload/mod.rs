@@ -3,6 +3,7 @@
 
 mod append;
 pub(crate) mod backup;
+mod clients;
 mod fencing;
 mod finalizer;
 mod lease;
@@ -49,6 +50,7 @@ pub enum ChaosWorkload {
     Records,
     Status,
     Outages,
+    Clients,
 }
 
 impl ChaosWorkload {
@@ -60,7 +62,7 @@ impl ChaosWorkload {
     pub fn needs_hosts(self) -> bool {
         matches!(
             self,
-            Self::Backup | Self::Volume | Self::Records | Self::Status | Self::Outages
+            Self::Backup | Self::Volume | Self::Records | Self::Status | Self::Outages | Self::Clients
         )
     }
 
@@ -85,6 +87,7 @@ impl ChaosWorkload {
             Self::Records => records::prepare(client, nodes).await,
             Self::Outages => outages::prepare(client, nodes).await,
             Self::Status => status::prepare(client, nodes).await,
+            Self::Clients => clients::prepare(client, nodes).await,
             Self::Set
             | Self::Append
             | Self::Fencing
@@ -113,6 +116,7 @@ impl ChaosWorkload {
             Self::Records => records::run(client, nodes).await,
             Self::Outages => outages::run(client, nodes).await,
             Self::Status => status::run(client, nodes).await,
+            Self::Clients => clients::run(client, nodes).await,
             Self::Volume => drop(join_all((0..2).map(|_| volume::run(client.fork()))).await),
         }
     }

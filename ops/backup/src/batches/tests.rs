@@ -136,9 +136,11 @@ async fn a_refused_part_keeps_the_earlier_ones_which_the_next_plan_leaves_alone(
     };
 
     let mut written = WrittenKeys::new();
+    let record = [object("configmaps", "record", None, 0)];
+    let last = || creation(&record);
 
     assert_eq!(
-        write(&store, creation(&objects), states, &mut written).await,
+        write(&store, creation(&objects), last(), states, &mut written).await,
         Ok(false)
     );
 
@@ -155,9 +157,13 @@ async fn a_refused_part_keeps_the_earlier_ones_which_the_next_plan_leaves_alone(
     store.propose(deletion).await.unwrap();
 
     assert_eq!(
-        write(&store, creation(&objects), states, &mut written).await,
+        write(&store, creation(&objects), last(), states, &mut written).await,
         Ok(true)
     );
+
+    // The record of an operation is committed with the last part, and not before.
+    let revision = |object: &StoredObject| store.view().entry(&object.key).unwrap().revision.0;
+    assert_eq!(revision(&record[0]), revision(&objects[3]) + 1);
 
     assert!(objects.iter().all(|object| {
         store

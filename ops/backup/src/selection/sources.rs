@@ -75,9 +75,12 @@ impl SelectionPlan {
         for claim in &mut self.claims {
             claim.data = chosen.remove(&claim.name);
 
-            claim
-                .then
-                .take_if(|_| sources.moment.at.is_none() || sources.moment.named.is_some());
+            // The datasets count only for a time. Of an undo that is done, `--into` must not take them for one that is due.
+            let is_undone = plan.is_undo && matches!(claim.data, Some(DataChoice::Left { .. }));
+
+            if is_undone || sources.moment.at.is_none() || sources.moment.named.is_some() {
+                claim.then = None;
+            }
         }
 
         self.is_undo = plan.is_undo;
@@ -99,7 +102,11 @@ impl SelectionPlan {
     }
 
     /// The built-in volumes, in the groups that the pods of the moment make.
-    fn volume_states(&mut self, namespace: &str, states: RestoreStates<'_>) -> Vec<Vec<VolumeStates>> {
+    pub(super) fn volume_states(
+        &mut self,
+        namespace: &str,
+        states: RestoreStates<'_>,
+    ) -> Vec<Vec<VolumeStates>> {
         let all = self
             .claims
             .iter()
@@ -175,16 +182,18 @@ impl SelectionPlan {
         for RestoredClaim { name, data, .. } in &self.claims {
             let has_claim = states.now.find(CLAIMS, namespace, name).is_some();
 
-            match data {
-                Some(data @ (DataChoice::Left { at, .. } | DataChoice::Unchanged { at, .. })) => {
-                    self.parts.push(data.part(namespace, name, has_claim.then_some(&at.host)));
-                    let later = moment.at.filter(|_| !self.is_undo).and_then(|at| data.later_than(at, namespace, name));
-                    self.warnings.extend(later.map(|text| format!("{CLAIMS}/{name} {text}")));
-                }
-                Some(DataChoice::Undecided) if self.is_undo => self.warnings.push(format!(
-                    "{CLAIMS}/{name} gets earlier data, because no Ready node reports all that the undone command has replaced"
-                )),
-                _ => {}
+            let Some(data @ (DataChoice::Left { at, .. } | DataChoice::Unchanged { at, .. })) = data else {
+                continue;
+            };
+
+            self.parts
+                .push(data.part(namespace, name, has_claim.then_some(&at.host)));
+
+            if !self.is_undo
+                && let Some(at) = moment.at
+                && let Some(text) = data.later_than(at, namespace, name)
+            {
+                self.warnings.push(format!("{CLAIMS}/{name} {text}"));
             }
         }
     }

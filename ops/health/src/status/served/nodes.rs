@@ -1,6 +1,8 @@
 //! The findings about nodes, from their conditions, their Leases and their reports. What a node writes leads only to findings
 //! about that node.
 
+mod addresses;
+
 use jiff::{SignedDuration, Timestamp};
 use netproxy::problems::NetworkProblem;
 use netproxy::views::{UntypedObject, text};
@@ -14,6 +16,7 @@ use super::sources::{
 };
 use crate::status::catalog::FindingName;
 use crate::status::finding::HealthFinding;
+use crate::status::host_problems;
 use kontiki_cluster::clock;
 use kontiki_cluster::node_report::{ANNOTATION, CertificateDates, DiskPurpose, DiskState, NodeReport};
 
@@ -88,6 +91,8 @@ fn judge(nodes: &[UntypedObject], now: Timestamp) -> CheckOutput {
         }
     }
 
+    outcome.findings.extend(addresses::shared(nodes));
+
     outcome.findings.extend(listing(
         FindingName::NodeNotReporting,
         "these nodes do not report their disks, certificates, rules and nameservers",
@@ -156,6 +161,11 @@ fn of_report(about: FindingObject<'_>, report: &NodeReport, now: Timestamp) -> V
             .filter_map(|(trouble, detail)| of_trouble(about, trouble, &quoted(detail))),
     );
 
+    found.extend(report.host.iter().filter_map(|(problem, detail)| {
+        let state = format!("{}: {}", problem.state(), quoted(detail));
+        Some(about.finding(host_problems::finding_name(*problem)?, state, problem.fix()))
+    }));
+
     if let Some(socket) = &report.dead_runtime {
         let fix = if socket.starts_with("/run/kontiki-containerd/") {
             "on its host: sudo systemctl restart kontiki-containerd"
@@ -166,6 +176,8 @@ fn of_report(about: FindingObject<'_>, report: &NodeReport, now: Timestamp) -> V
         let state = format!("cannot connect to its container runtime at {}", quoted(socket));
         found.push(about.finding(FindingName::NodeRuntimeDown, state, fix));
     }
+
+    found.extend(super::runtimes::findings(about, report));
 
     if let Some(components) = named(report.panics.iter().cloned()) {
         let state = format!("has aborted work after a panic in {}", quoted(&components));
@@ -261,7 +273,8 @@ fn of_certificate(
 
 fn of_trouble(about: FindingObject<'_>, trouble: NetworkProblem, detail: &str) -> Option<HealthFinding> {
     const CHECK: &str = "on its host: kontiki check";
-    const NAMESERVERS: &str = "check the ConfigMaps kube-dns and coredns-custom, and /etc/resolv.conf on its host; after a change of that file, restart Kontiki there";
+    const NAMESERVERS: &str =
+        "check the ConfigMaps kube-dns and coredns-custom, and /etc/resolv.conf on its host";
 
     let (name, state, fix) = match trouble {
         NetworkProblem::ServiceRules => (
@@ -293,6 +306,11 @@ fn of_trouble(about: FindingObject<'_>, trouble: NetworkProblem, detail: &str) -
             FindingName::NodeNameserversSilent,
             "gets no replies from its nameservers",
             NAMESERVERS,
+        ),
+        NetworkProblem::NameserversMissing => (
+            FindingName::NodeNameserversMissing,
+            "resolves no names outside the cluster, because this file has no nameserver",
+            "if pods need such names, give its host a nameserver, or set upstreamNameservers in the ConfigMap kube-dns",
         ),
         NetworkProblem::IngressPort => (
             FindingName::NodeIngressPortTaken,
@@ -373,6 +391,10 @@ mod tests {
                 "NodeRuntimeDown NodePanicked",
             ),
             (r#"{"hasUnreadableCertificates":true}"#, "CheckIncomplete"),
+            (
+                r#"{"host":{"changed":"evil","addressLost":"evil","later":"evil"}}"#,
+                "HostChanged HostAddressLost",
+            ),
             ("evil", "CheckIncomplete"),
             (&certificate("1970-01-03T00", "1970-01-04T00"), ""),
             (
