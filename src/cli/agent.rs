@@ -92,7 +92,11 @@ impl AgentArgs {
         }
 
         let dir = self.data_dir.join("agent");
-        let joins = if has_joined(&dir) { None } else { self.join.as_deref() };
+        let joins = if has_joined(&dir) {
+            None
+        } else {
+            self.join.as_deref()
+        };
         let mut watch = HostWatch::new(&dir, joins, self.node_ip.into_iter().collect(), inputs)?;
         let address = watch.host.node_address(self.node_ip)?;
 

@@ -204,7 +204,11 @@ impl ServerArgs {
     /// Reads the addresses of this host. A server that joins prefers the one of the route to its cluster.
     fn watch(&self, inputs: StartInputs) -> Result<HostWatch, Failure> {
         let dir = self.data_dir.join("server");
-        let joins = if has_joined(&dir) { None } else { self.join.as_deref() };
+        let joins = if has_joined(&dir) {
+            None
+        } else {
+            self.join.as_deref()
+        };
         let pinned = [self.advertise_address, self.node_ip, Some(self.bind)];
 
         HostWatch::new(&dir, joins, pinned.into_iter().flatten().collect(), inputs)

@@ -46,6 +46,7 @@ pub mod peers;
 pub mod rehearsal;
 pub mod renewal;
 pub mod server_token;
+pub mod server_url;
 pub mod servers;
 mod shared_address;
 pub mod skew;

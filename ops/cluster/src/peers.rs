@@ -45,7 +45,6 @@ use links::PeerLinks;
 pub use members::{ListedMember, MemberList, MemberRole, MembersClient};
 pub use pages::StatusPage;
 pub use restore::RestoreCallError;
-pub use token_client::server_of;
 
 /// The file that contains this server's number.
 pub(crate) const MEMBER: &str = "member";

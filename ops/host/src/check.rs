@@ -86,7 +86,7 @@ impl IntendedUse {
 
         let join = value("join")
             .filter(|_| is_new)
-            .map(|url| kontiki_cluster::peers::server_of(&url))
+            .map(|url| kontiki_cluster::server_url::server_of(&url))
             .transpose()?;
 
         let has_own_runtime =

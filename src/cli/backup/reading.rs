@@ -217,7 +217,7 @@ impl VolumeRepositories<'_> {
         text.extend(
             omitted
                 .iter()
-                .map(|claim| format!("\n! a restore has no data for {}", safe(claim))),
+                .map(|claim| format!("\nwarning: a restore has no data for {}", safe(claim))),
         );
         text += &described(&checked);
 

@@ -18,7 +18,7 @@ use rustic_core::{
 
 use super::BLOB_BYTES;
 use super::backend::{RusticBackend, describe, one_line};
-use super::packs::Packer;
+use super::packs::{COMPRESSION, Packer, TREE_PACK_BYTES};
 use super::repair::{damaged_content, repair_index};
 use super::trees::TreeCheck;
 use crate::failure::{ErrorContext as _, Result, WorkerError};
@@ -29,12 +29,8 @@ use crate::volume_commands::{RepositoryKey, VolumeCommandOutcome};
 
 /// rustic holds up to eight packs in memory, and a server one for each stream.
 const DATA_PACK_BYTES: u32 = 8 << 20;
-/// These are read as a whole.
-pub(super) const TREE_PACK_BYTES: u32 = 2 << 20;
 /// The format requires an irreducible polynomial of degree 53. It would only choose the borders of blobs in backups made by restic.
 const POLYNOMIAL: u64 = 0x003D_A335_8B4D_C173;
-/// The level of zstd. Higher ones have larger tables, which are cleared for each small file.
-pub(super) const COMPRESSION: i32 = 1;
 /// A backup that ends during each of this many prunes in a row is left to the next task.
 const PRUNES_MAX: usize = 4;
 /// A verification names this many of the snapshots that lack data.

@@ -12,9 +12,13 @@ use rustic_core::repofile::{BlobType, IndexBlob, MasterKey};
 use serde_json::{Value, json};
 
 use super::backend::RusticBackend;
-use super::maintenance::{COMPRESSION, TREE_PACK_BYTES};
 use crate::failure::{ErrorContext as _, Result};
 use crate::requests::{RepositoryFileKind, RepositoryFileName, hash};
+
+/// Packs of trees are read as a whole.
+pub(super) const TREE_PACK_BYTES: u32 = 2 << 20;
+/// The level of zstd. Higher ones have larger tables, which are cleared for each small file.
+pub(super) const COMPRESSION: i32 = 1;
 
 /// Blobs that no snapshot may use before [`Packer::finish`].
 pub(super) struct Packer<'a> {

@@ -84,7 +84,7 @@ pub(super) fn find(
         .into_iter()
         .map(|one| one.cluster)
         .collect();
-    let mut clusters = Vec::from_iter(all);
+    let mut clusters: Vec<_> = all.into_iter().collect();
     clusters.sort_by_key(|cluster| *cluster == own);
 
     let mut mismatches = Vec::new();

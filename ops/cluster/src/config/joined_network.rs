@@ -13,7 +13,7 @@ use command::private_file::write_private;
 use serde::{Deserialize, Serialize};
 
 use super::address::{HostAddresses, source_towards};
-use crate::peers::server_of;
+use crate::server_url::server_of;
 
 const FILE: &str = "network.json";
 

@@ -18,6 +18,7 @@ use rustls::pki_types::{InvalidDnsNameError, ServerName};
 use tokio_rustls::TlsConnector;
 
 use crate::clock;
+use crate::server_url::server_of;
 
 const ATTEMPT_MAX: Duration = Duration::from_secs(5);
 const RETRY_PAUSE: Duration = Duration::from_millis(300);
@@ -25,6 +26,7 @@ const ANSWER_BYTES_MAX: usize = 32 << 20;
 /// The status of a page that cannot answer at the moment. The request is repeated, and the text is shown if it never
 /// succeeds.
 const NOT_NOW: StatusCode = StatusCode::SERVICE_UNAVAILABLE;
+const CERTIFICATE_REMEDY: &str = "if its certificate lacks this address, start that server with --node-ip; if it lacks this name, with --tls-san";
 
 /// A client for one server's pages that authenticates with the join token.
 pub struct TokenClient {
@@ -79,6 +81,8 @@ impl TokenClient {
             let attempt =
                 tokio::time::timeout(ATTEMPT_MAX.min(within), self.attempt(method, path, Bytes::new())).await;
             let has_answered = matches!(attempt, Ok(Ok(_)));
+            let has_bad_certificate =
+                matches!(&attempt, Ok(Err(error)) if error.certificate_problem().is_some());
 
             let why = match attempt {
                 Ok(Ok((StatusCode::OK, body))) => return Ok(body),
@@ -108,7 +112,7 @@ impl TokenClient {
                 }
                 Ok(Err(error)) => {
                     // With a wrong clock, a valid certificate seems to be invalid.
-                    if error.certificate_problem().is_some() {
+                    if has_bad_certificate {
                         clock::check(&self.server).await?;
                     }
 
@@ -127,7 +131,13 @@ impl TokenClient {
                     "does not answer"
                 };
 
-                return Err(Failure::new(FailureCode::TimedOut, format!("{} {what}", self.server)).why(why));
+                let failure = Failure::new(FailureCode::TimedOut, format!("{} {what}", self.server)).why(why);
+
+                return Err(if has_bad_certificate {
+                    failure.fix(CERTIFICATE_REMEDY)
+                } else {
+                    failure
+                });
             }
 
             if why != told {
@@ -229,32 +239,6 @@ pub(super) fn refusal(server: &str, status: StatusCode, body: &[u8]) -> Failure 
         .fix("check that the join token is that of this cluster, and that the server is not older than this binary")
 }
 
-/// `HOST:PORT` of the server at a URL.
-///
-/// # Errors
-/// The text is not the URL of a server.
-pub fn server_of(url: &str) -> Result<String, Failure> {
-    let rest = url
-        .strip_prefix("https://")
-        .map(|rest| rest.trim_end_matches('/'));
-
-    let server = rest
-        .filter(|rest| !rest.is_empty() && !rest.contains('/'))
-        .ok_or_else(|| {
-            Failure::new(
-                FailureCode::Usage,
-                format!("{url} is not the address of a server"),
-            )
-            .fix("use the form https://HOST:6443")
-        })?;
-
-    Ok(if has_port(server) {
-        server.to_owned()
-    } else {
-        format!("{server}:6443")
-    })
-}
-
 /// Why a request has got no response.
 #[derive(Debug, thiserror::Error)]
 enum AttemptError {
@@ -283,12 +267,6 @@ impl AttemptError {
             _ => None,
         }
     }
-}
-
-fn has_port(server: &str) -> bool {
-    server.rsplit_once(':').is_some_and(|(host, port)| {
-        port.parse::<u16>().is_ok() && (!host.contains(':') || host.ends_with(']'))
-    })
 }
 
 #[cfg(test)]

@@ -50,7 +50,7 @@ impl JoinTarget {
     /// # Errors
     /// The URL or the token is invalid.
     pub fn new(url: &str, token: &str) -> Result<Self, Failure> {
-        let server = crate::peers::server_of(url)?;
+        let server = crate::server_url::server_of(url)?;
 
         let token = AgentToken::parse(token).ok_or_else(|| {
             Failure::new(FailureCode::Usage, "the token is not complete")

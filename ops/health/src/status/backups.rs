@@ -280,7 +280,7 @@ impl BackupListing {
         };
 
         let place = schedule.directory.display();
-        let mut found = Vec::from_iter(self.of_images(server));
+        let mut found: Vec<_> = self.of_images(server).into_iter().collect();
         found.extend(self.of_verification(server));
 
         if let Some(failure) = unlisted {
