@@ -46,7 +46,7 @@ const EDGES: [(&str, &[&str]); 46] = [
     ("proto", &[]),
     ("lib/allocator", &[]),
     ("lib/api-objects", &["json-tree", "values"]),
-    ("lib/command", &["durable", "json-tree"]),
+    ("lib/command", &["durable", "json-tree", "values"]),
     ("lib/cron", &["values"]),
     ("lib/dialer", &["values"]),
     ("lib/durable", &[]),
@@ -55,7 +55,7 @@ const EDGES: [(&str, &[&str]); 46] = [
     ("lib/panics", &["values"]),
     ("lib/process-metrics", &["k8s", "values"]),
     ("lib/listener", &[]),
-    ("lib/restore-plan", &["api-objects", "json-tree"]),
+    ("lib/restore-plan", &["api-objects", "json-tree", "values"]),
     ("lib/values", &["json-tree"]),
     ("lib/volume-data", &["api-objects"]),
     ("raft-store/mvcc", &["proto"]),
@@ -168,6 +168,7 @@ const EDGES: [(&str, &[&str]); 46] = [
             "raft-store",
             "restoration",
             "restore-plan",
+            "values",
         ],
     ),
     (
@@ -254,9 +255,10 @@ const EDGES: [(&str, &[&str]); 46] = [
             "netproxy",
             "nodeagent",
             "raft-store",
+            "values",
         ],
     ),
-    ("ops/images", &["api-objects", "command", "json-tree"]),
+    ("ops/images", &["api-objects", "command", "json-tree", "values"]),
     (
         "ops/local",
         &[

@@ -4,7 +4,7 @@
 //!
 //! - Values of the API: [`quantity`], [`time`], [`duration`], [`cidr`] and [`csi`].
 //! - Formats of other programs: [`go`] (strings as Go prints them in error messages), [`percent`] (parts of URLs),
-//!   [`http_date`], [`metrics`], [`mountinfo`] and [`resolv_conf`].
+//!   [`http_date`], [`metrics`], [`mountinfo`], [`resolv_conf`] and [`shell`] (commands that users paste).
 //! - Input of users: [`keys`] and [`patterns`], with the limits in [`budget`], [`compilation`] and [`work`].
 //!
 //! Every function is pure: it takes the time as an argument and does no I/O.
@@ -23,6 +23,7 @@ pub mod patterns;
 pub mod percent;
 pub mod quantity;
 pub mod resolv_conf;
+pub mod shell;
 pub mod time;
 pub mod work;
 
