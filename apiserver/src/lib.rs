@@ -59,7 +59,7 @@ pub use resources::status::failure as failure_status;
 pub use schema::selectors::names as label_names;
 pub use server::{ApiServeError, ApiServer, ObjectCensus, PublishedEndpoints, proxy};
 pub use state::config::{
-    AdvertisedAddresses, ApiServerConfig, ComponentMetrics, EmbeddingProgram, ServingTls,
+    AdvertisedAddresses, ApiServerConfig, ComponentMetrics, EmbeddingProgram, RestorePointQuery, ServingTls,
 };
 pub use state::context::Fence;
 pub use state::images::{ImageEndpoints, ImageRequest};

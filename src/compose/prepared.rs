@@ -9,7 +9,7 @@ use access::pki::{CertificateNames, RenewableCertificate, ServerCertificates, cl
 use access::seal::{Keyring, OsRandom};
 use access::tokens::ServiceAccountSigner;
 use apiserver::signing::ServerNames;
-use apiserver::{ApiServer, ApiServerConfig, KubeletCredentials, ServingTls};
+use apiserver::{ApiServer, ApiServerConfig, KubeletCredentials, RestorePointQuery, ServingTls};
 use command::failure::{Failure, FailureContext};
 use kontiki_backup::restore::PendingRestore;
 use kontiki_backup::schedule::BackupRunner;
@@ -30,6 +30,9 @@ use tokio_util::sync::CancellationToken;
 
 use super::{AccessConfig, AdminPermissions, ServerConfig, health, metrics};
 
+/// Number of requests for restore points that may wait for the one that is being answered.
+const RESTORE_POINT_QUERIES_MAX: usize = 8;
+
 /// A server whose API is about to answer.
 pub(super) struct PreparedServer {
     pub(super) config: ServerConfig,
@@ -43,6 +46,8 @@ pub(super) struct PreparedServer {
     pub(super) keys: Option<(ServerKeys, mpsc::Receiver<PendingKeyRequest>)>,
     /// The restores that clients of a member request.
     pub(super) restores: Option<mpsc::Receiver<PendingRestore>>,
+    /// The requests for the restore points of volumes.
+    pub(super) restore_points: Option<mpsc::Receiver<RestorePointQuery>>,
     pub(super) peers: Option<ClusterPeers>,
     /// Ends the connections to other servers.
     pub(super) peering: CancellationToken,
@@ -129,6 +134,7 @@ impl PreparedServer {
         let backups = super::disks::backups(&config, &store);
         let (ask_keys, requests) = mpsc::channel(1);
         let (ask_restore, restores) = mpsc::channel(1);
+        let (ask_points, restore_points) = mpsc::channel(RESTORE_POINT_QUERIES_MAX);
         let peering = CancellationToken::new();
         let mut server_token = None;
         peers.as_ref().map_or(Ok(()), ClusterPeers::keep)?;
@@ -149,6 +155,7 @@ impl PreparedServer {
             )?;
 
             api_config.own_pages = Some(pages);
+            api_config.restore_points = Some(ask_points);
             server_token = Some(accepted);
             advertising.authority_pem = Some(material.authority.certificate_pem());
             renewal.add_peers(peers.material());
@@ -160,6 +167,7 @@ impl PreparedServer {
         Ok(Self {
             keys: keys.filter(|_| peers.is_some()).map(|keys| (keys, requests)),
             restores: Some(restores),
+            restore_points: Some(restore_points),
             config,
             cluster,
             material,

@@ -6,7 +6,7 @@ use std::time::Duration;
 use controller_runtime::panics::restarting;
 use futures::FutureExt as _;
 use kontiki_cluster::client;
-use kontiki_volumes::{SchedulerFilters, VolumeOpsContext, backups, operations};
+use kontiki_volumes::{SchedulerFilters, VolumeOpsContext, backups, operations, restore_points};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
@@ -15,8 +15,8 @@ use super::prepared::PreparedServer;
 /// Another server takes over the backups of one that has been silent for this long. A restart is shorter.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
 
-/// Executes the restores that clients request, until `stop`. It begins before the API answers, so that no request waits for a
-/// quorum, and is executed long after its client has given up.
+/// Executes the restores that clients request and lists restore points, until `stop`. It begins before the API answers, so that
+/// no request waits for a quorum, and is executed long after its client has given up.
 pub(super) fn serve_restores(
     tasks: &mut JoinSet<()>,
     prepared: &mut PreparedServer,
@@ -28,6 +28,13 @@ pub(super) fn serve_restores(
         let serving =
             operations::restore::serve(context, filters(prepared), prepared.backups.clone(), requests);
         tasks.spawn(stop.clone().run_until_cancelled_owned(serving).map(drop));
+    }
+
+    let queries = prepared.restore_points.take();
+
+    if let Some((context, queries)) = context(prepared, stop).zip(queries) {
+        let listing = restore_points::serve(context, queries);
+        tasks.spawn(stop.clone().run_until_cancelled_owned(listing).map(drop));
     }
 }
 

@@ -255,6 +255,7 @@ fn own_page(server: &Arc<ApiServerState>, incoming: &mut IncomingRequest) -> Opt
 
     let page = connect::tunnel::page(server, parts, origin)
         .or_else(|| connect::scheduling::page(server, parts))
+        .or_else(|| connect::restore_points::page(server, parts))
         .map(|page| page.map(|(reply, user)| (reply, user, Vec::new())).boxed())
         .or_else(|| {
             let find_page = server.config.own_pages.as_ref()?;

@@ -15,6 +15,7 @@ use futures::future::BoxFuture;
 use rustls::pki_types::CertificateDer;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
+use tokio::sync::{mpsc, oneshot};
 
 /// Certificates of the HTTPS listener.
 #[derive(Debug)]
@@ -89,6 +90,8 @@ pub struct ApiServerConfig {
     pub host: Option<Arc<dyn EmbeddingProgram>>,
     /// Asks the scheduler of this process about a pod.
     pub scheduling: Option<SchedulingReport>,
+    /// Asks the program for the restore points of a volume.
+    pub restore_points: Option<mpsc::Sender<RestorePointQuery>>,
     /// The memory that the server may use, in bytes. The limits for open requests and connections are parts of it.
     pub memory_bytes: usize,
     /// Whether an administrator can save the state and return to it, which is only for tests.
@@ -119,6 +122,14 @@ pub type ComponentMetrics = Arc<dyn Fn(&str, &mut values::metrics::MetricsPage) 
 
 /// Returns the reason against each node for the pod with a namespace and a name; `None` while no scheduler runs. It may block.
 pub type SchedulingReport = Arc<dyn Fn(&str, &str) -> Option<Tree> + Send + Sync>;
+
+/// A request for the restore points that this server knows of one volume.
+pub struct RestorePointQuery {
+    /// The name of the PersistentVolume.
+    pub volume: String,
+    /// Gets `points` and `failures` as the endpoint has them, and `isShared` if no other server can know more.
+    pub reply: oneshot::Sender<Tree>,
+}
 
 /// Returns the addresses of all servers.
 pub type AdvertisedAddresses = Arc<dyn Fn() -> Vec<IpAddr> + Send + Sync>;
@@ -151,6 +162,7 @@ impl ApiServerConfig {
             own_pages: None,
             host: None,
             scheduling: None,
+            restore_points: None,
             memory_bytes: crate::filters::metrics::memory::allowed_bytes(),
             saves_states: false,
             has_page: true,

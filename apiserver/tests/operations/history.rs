@@ -458,7 +458,7 @@ async fn the_endpoints_of_the_page_show_only_what_the_user_may_read() {
 
     must(&user, 400, "GET", "/kontiki/v1/search", NONE).await;
 
-    for endpoint in ["scheduling", "claim-usage", "trends"] {
+    for endpoint in ["scheduling", "claim-usage", "restore-points", "trends"] {
         must(
             &user,
             403,

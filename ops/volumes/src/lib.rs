@@ -8,6 +8,7 @@
 //! |---|---|
 //! | [`operations`] | executes moves, restores, recoveries, clones and manual backups |
 //! | [`backups`] | writes, lists, restores and removes the backups of volumes |
+//! | [`restore_points`] | lists the states to which a volume can be restored |
 //! | [`inventory`] | reads volumes, their nodes and their pods from the store |
 //! | [`nodes`] | sends volume commands to nodes |
 //! | `context` | what these tasks need from the server that runs them |
@@ -19,5 +20,6 @@ pub mod inventory;
 mod locks;
 pub mod nodes;
 pub mod operations;
+pub mod restore_points;
 
 pub use context::{MemberServer, SchedulerFilters, ServerLiveness, VolumeOpsContext};

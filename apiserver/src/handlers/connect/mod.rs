@@ -11,6 +11,7 @@ mod location;
 mod log;
 pub(crate) mod node_stream;
 mod proxy;
+pub(crate) mod restore_points;
 pub(crate) mod scheduling;
 mod transport;
 pub(crate) mod tunnel;

@@ -121,7 +121,8 @@ async fn ask_peers(server: &ApiServerState, target: &str) -> Option<Tree> {
     }
 }
 
-async fn ask_peer(server: &ApiServerState, address: IpAddr, target: &str) -> Option<Tree> {
+/// Requests a page of another server. The value of the header only has a meaning for tunnels.
+pub(super) async fn ask_peer(server: &ApiServerState, address: IpAddr, target: &str) -> Option<Tree> {
     let request = Request::get(target).header(RELAY, "scheduler");
     let answer = send_to_server(&server.agents, (address, server.config.port).into(), request).await;
     let body = Body::new(answer.filter(|answer| answer.status().is_success())?.into_body());

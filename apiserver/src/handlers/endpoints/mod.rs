@@ -26,7 +26,7 @@ use schema::Tree;
 const PREFIX: &str = "/kontiki/v1/";
 
 /// The endpoints that check the permissions for each object.
-const OF_OBJECTS: [&str; 10] = [
+const OF_OBJECTS: [&str; 11] = [
     "transactions",
     "undelete",
     "revert",
@@ -35,6 +35,7 @@ const OF_OBJECTS: [&str; 10] = [
     "namespaces",
     "scheduling",
     "claim-usage",
+    "restore-points",
     "sign-in",
     "session",
 ];
@@ -85,6 +86,7 @@ pub(crate) async fn serve(context: &RequestContext, body: &mut Body) -> ApiResul
         ("GET", "namespaces") => context.scan(namespaces::report).await?,
         ("GET", "scheduling") => connect::scheduling::report(context).await?,
         ("GET", "claim-usage") => connect::usage::of_claims(context).await?,
+        ("GET", "restore-points") => Box::pin(connect::restore_points::report(context)).await?,
         ("GET", "trends") => context.server.metrics.trends.report(context.query.text("node")),
         ("GET", "changes") => history::changes(context).await?,
         ("GET", "status") => status(context).await,
