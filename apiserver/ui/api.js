@@ -5,7 +5,7 @@ import { parseExact } from "./yaml.js";
 
 const DISCOVERY = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
 
-/** Receives "ended" when the server no longer accepts the session. */
+/** Receives "ended" when the server no longer accepts the session, and "changed" when the views should read again at once. */
 export const events = new EventTarget();
 
 let session = JSON.parse(sessionStorage.getItem("session") ?? "null");
@@ -47,13 +47,13 @@ async function checked(url, options) {
   throw Object.assign(new Error(status.message ?? `The server answers ${response.status}.`), { code: response.status });
 }
 
-/** @type {(method: string, path: string, parameters?: Json, options?: {signal?: AbortSignal, accept?: string, yaml?: string}) => Promise<Response>} */
-function request(method, path, parameters, { signal, accept = "*/*", yaml } = {}) {
+/** @type {(method: string, path: string, parameters?: Json, options?: {signal?: AbortSignal, accept?: string, type?: string, body?: string}) => Promise<Response>} */
+function request(method, path, parameters, { signal, accept = "*/*", type, body } = {}) {
   const token = session?.token;
   // The server would indent its answers for a browser.
   const url = `${path}?${query({ pretty: false, ...parameters })}`;
-  const headers = { authorization: `Bearer ${token}`, accept, ...(yaml && { "content-type": "application/yaml" }) };
-  return checked(url, { method, headers, body: yaml, signal }).catch((error) => {
+  const headers = { authorization: `Bearer ${token}`, accept, ...(type && { "content-type": type }) };
+  return checked(url, { method, headers, body, signal }).catch((error) => {
     if (error.code === 401 && session && session.token === token) {
       keep(null);
       events.dispatchEvent(new Event("ended"));
@@ -68,6 +68,8 @@ export const anonymous = async (method, path, headers) => (await checked(path, {
 export const send = async (method, path, parameters, accept) => (await request(method, path, parameters, { accept })).json();
 /** @type {(path: string, parameters?: Json) => Promise<string>} */
 export const text = async (path, parameters) => (await request("GET", path, parameters)).text();
+/** @type {(path: string, parameters?: Json) => Promise<Blob>} */
+export const blob = async (path, parameters) => (await request("GET", path, parameters)).blob();
 
 /** Reads what this server has, which also works without a quorum. */
 export const get = (path, parameters) => send("GET", path, { resourceVersion: "0", ...parameters });
@@ -94,8 +96,18 @@ export const exact = async (path, parameters) => parseExact(await text(path, par
  * @type {(path: string, yaml: string, parameters: Json) => Promise<{object: Json, warnings: string[]}>}
  */
 export async function replace(path, yaml, parameters) {
-  const response = await request("PUT", path, parameters, { yaml, accept: "application/json" });
+  const response = await request("PUT", path, parameters, { type: "application/yaml", body: yaml, accept: "application/json" });
   return { object: parseExact(await response.text()), warnings: warningsOf(response) };
+}
+
+/**
+ * Sends a merge patch, or the options of a deletion.
+ * @type {(method: "PATCH" | "DELETE", path: string, content: Json, parameters?: Json) => Promise<{object: Json, warnings: string[]}>}
+ */
+export async function change(method, path, content, parameters) {
+  const type = method === "PATCH" ? "application/merge-patch+json" : "application/json";
+  const response = await request(method, path, { fieldManager: "kontiki-ui", ...parameters }, { type, body: JSON.stringify(content) });
+  return { object: await response.json(), warnings: warningsOf(response) };
 }
 
 /**
@@ -164,9 +176,12 @@ export async function stream(path, signal, receive) {
 export async function repeat(signal, seconds, step, fail, secondsMax = 10 * seconds) {
   while (!signal.aborted) {
     const began = performance.now();
+    const round = new AbortController();
+    const changed = new Promise((wake) => events.addEventListener("changed", wake, { signal: round.signal }));
     if (!document.hidden) await step().catch((error) => signal.aborted || fail(error));
     const pause = Math.max(seconds * 1000, Math.min(10 * (performance.now() - began), secondsMax * 1000));
-    await new Promise((wake) => setTimeout(wake, document.hidden ? 500 : pause));
+    await Promise.race([changed, new Promise((wake) => setTimeout(wake, document.hidden ? 500 : pause))]);
+    round.abort();
   }
 }
 

@@ -8,6 +8,8 @@ import { live } from "./lists.js";
 
 /** @param {number} value */
 const rate = (value) => `${value < 10 ? +value.toFixed(1) : number(value)}/s`;
+/** A lower scale would have labels that these formats round to the same text. */
+const LEAST_TOPS = new Map([[rate, 0.2], [cores, 0.002], [number, 2], [bytes, 2]]);
 /** A line is interrupted where more than this number of seconds has no sample. */
 const GAP_SECONDS = { server: 25, nodes: 150 };
 
@@ -50,9 +52,10 @@ function chart({ title, source, format, lines }, samples, start, end) {
   if (!last) return h("section", {}, heading, quiet(source === "nodes" ? "No node has been measured yet." : "There is no sample yet."));
   const keys = Object.keys(lines);
   const peak = Math.max(...keys.flatMap((key) => samples.map((sample) => sample[key] ?? 0)));
+  const top = scaleTop(Math.max(peak, LEAST_TOPS.get(format) ?? 0), format === bytes ? 1024 : 1000);
   const paths = keys.map((key, index) => {
     const points = samples.filter((sample) => sample[key] != null).map((sample, at, all) => {
-      const [x, y] = [(sample.time - start) / (end - start), 1 - (0.8 * sample[key]) / (peak || 1)].map((share) => (100 * share).toFixed(2));
+      const [x, y] = [(sample.time - start) / (end - start), 1 - sample[key] / top].map((share) => (100 * share).toFixed(2));
       return at > 0 && sample.time - all[at - 1].time <= GAP_SECONDS[source] ? `L${x} ${y}` : `M${x} ${y}h-.5`;
     });
     return svg("path", { class: `line-${index}`, d: points.join("") });
@@ -60,6 +63,26 @@ function chart({ title, source, format, lines }, samples, start, end) {
   const legend = keys.map((key, index) => h("span", { class: `line-${index}` }, `${lines[key]} ${last[key] == null ? "none" : format(last[key])}`));
   return h("section", { class: "chart" }, heading,
     h("p", {}, legend, quiet(`peak ${format(peak)}`)),
-    svg("svg", { viewBox: "0 0 100 100", preserveAspectRatio: "none", role: "img", "aria-label": `${title} over time` }, paths),
-    h("p", {}, quiet(clock(start * 1000)), quiet(clock(end * 1000))));
+    plot(svg("svg", { viewBox: "0 0 100 100", preserveAspectRatio: "none", role: "img", "aria-label": `${title} over time` }, paths),
+      [format(top), format(top / 2), "0"], start * 1000, end * 1000));
+}
+
+/**
+ * The smallest round value that is not below the peak. Its half is round too.
+ * @param {number} peak
+ * @param {number} base The ratio between two units, such as KiB and MiB.
+ */
+export function scaleTop(peak, base = 1000) {
+  if (!(peak > 0)) return 2;
+  const unit = base ** Math.floor(Math.log(peak) / Math.log(base));
+  const steps = [1, 2, 4, 6, 8, 10, 20, 40, 60, 80, 100, 200, 400, 600, 800];
+  return unit * (steps.find((step) => step * unit >= peak) ?? base);
+}
+
+/**
+ * A drawing with its scale on the left, from the top to zero, and its times below.
+ * @type {(drawing: SVGElement, labels: string[], start: number, end: number) => Child}
+ */
+export function plot(drawing, labels, start, end) {
+  return h("div", { class: "plot" }, h("div", { class: "scale" }, labels.map(quiet)), drawing, h("p", {}, quiet(clock(start)), quiet(clock(end))));
 }

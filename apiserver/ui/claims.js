@@ -1,9 +1,10 @@
 // The claims with the pods that use them, the space that their nodes have measured, their backups, and the operations on them.
 
 import * as api from "./api.js";
-import { ago, bytes, card, code, duration, gauge, groups, h, mark, number, quantity, quiet, table } from "./dom.js";
+import { ago, bytes, card, code, duration, gauge, groups, h, link, mark, number, quantity, quiet, table } from "./dom.js";
 import { live, namespacePicker, objectLink, ROWS_MAX, serverPager } from "./lists.js";
 import { hasLostNode } from "./pod.js";
+import { restorePoints } from "./restore.js";
 
 const PODS_MAX = 3;
 const OPERATIONS_MAX = 50;
@@ -16,6 +17,8 @@ const TONES = { Bound: "good", Pending: "warn", Lost: "bad" };
 
 /** @type {View} */
 export async function claims(body, parameters, signal) {
+  if (parameters.name) return restorePoints(body, parameters, signal);
+
   const { namespace, after } = parameters;
   body.append(h("div", { class: "controls" }, h("h1", {}, "Claims"), namespacePicker("claims", { namespace })), live(signal, 15, async () => {
     const list = await api.page(api.pathOf("v1", "persistentvolumeclaims", namespace), { limit: ROWS_MAX, continue: after });
@@ -140,13 +143,14 @@ function node({ volume, pods }) {
 }
 
 /** @param {ClaimRow} row */
-function backup({ volume }) {
+function backup({ claim: { metadata }, volume }) {
   if (!volume) return quiet("-");
   const { last, failure } = parsed(volume.metadata.annotations["kontiki.local/backup"]);
   return [
     last ? [ago(last.time), " ", quiet(`paused ${duration(last.pauseMs / 1000)}`)] : quiet("none"),
     last?.isOnSameHost && h("div", {}, mark("warn", "on the host of the volume")),
     failure && h("div", {}, mark("bad", failure)),
+    h("div", {}, link("claims", { namespace: metadata.namespace, name: metadata.name }, "Restore points")),
   ];
 }
 

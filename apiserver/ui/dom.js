@@ -38,11 +38,14 @@ export function show(parent, ...children) {
     fresh.every((child, index) => parent.childNodes[index].isEqualNode(child));
   if (isSame || isSelected) return;
   const scrolled = [...parent.querySelectorAll(".scroll, pre")].map((old) => [old.scrollLeft, old.scrollTop]);
-  const focused = parent.contains(document.activeElement) && document.activeElement?.getAttribute("href");
+  const focused = parent.contains(document.activeElement) && identity(document.activeElement);
   parent.replaceChildren(...fresh);
   parent.querySelectorAll(".scroll, pre").forEach((box, index) => box.scrollTo(...(scrolled[index] ?? [0, 0])));
-  if (focused) [...parent.querySelectorAll("a")].find((link) => link.getAttribute("href") === focused)?.focus({ preventScroll: true });
+  if (focused) [...parent.querySelectorAll("a, button")].find((control) => identity(control) === focused)?.focus({ preventScroll: true });
 }
+
+/** @param {Element | null} control A link or a button. */
+const identity = (control) => control?.getAttribute("href") ?? control?.id;
 
 /** @type {(title: Child, ...children: Child[]) => HTMLElement} */
 export const card = (title, ...children) => h("section", {}, h("h2", {}, title), children);
@@ -52,6 +55,20 @@ export const problem = (error) => h("p", { class: "bad", role: "alert" }, error.
 
 /** @param {string[]} [texts] */
 export const warningList = (texts) => !!texts?.length && h("ul", { class: "warnings" }, texts.map((text) => h("li", {}, mark("warn", ""), text)));
+
+/** The order of lists that show problems first. */
+export const SEVERITY = { bad: 0, warn: 1, good: 2, quiet: 3 };
+
+/**
+ * A text in the colors that a program has chosen. Styles are set as properties, so no text of the program is parsed as CSS.
+ * @type {(text: string, style: import("./screen.js").Style) => HTMLElement}
+ */
+export function styledText(text, { color = "var(--text)", background = "var(--code)", bold, underline, inverse }) {
+  const span = h("span", {}, text);
+  Object.assign(span.style, inverse ? { color: background, background: color } : { color, background },
+    bold && { fontWeight: "bold" }, underline && { textDecoration: "underline" });
+  return span;
+}
 
 /**
  * A state. Each tone has its own shape.
@@ -115,7 +132,8 @@ export function duration(seconds) {
 }
 
 export const secondsSince = (time) => Math.round((Date.now() - Date.parse(time)) / 1000);
-export const ago = (time) => `${duration(Math.max(0, secondsSince(time)))} ago`;
+export const age = (time) => duration(Math.max(0, secondsSince(time)));
+export const ago = (time) => `${age(time)} ago`;
 
 /** The local time, with the date unless it is today. */
 export function clock(time) {

@@ -7,6 +7,11 @@ export const ROWS_MAX = 25;
 /** Number of namespaces that a view reads one by one for a user who may not list a resource in all. */
 const NAMESPACES_MAX = 10;
 
+/** @type {Record<string, string>} The kinds of the resources whose objects have a page in `workload.js`. */
+export const WORKLOADS = {
+  "deployments.apps": "Deployment", "statefulsets.apps": "StatefulSet", "daemonsets.apps": "DaemonSet", "jobs.batch": "Job", "cronjobs.batch": "CronJob",
+};
+
 /** @param {{namespace?: string, name: string}} object */
 export const qualified = ({ namespace, name }) => (namespace ? `${namespace}/${name}` : name);
 
@@ -17,6 +22,7 @@ export const qualified = ({ namespace, name }) => (namespace ? `${namespace}/${n
  */
 export function objectLink(resource, { namespace, name }, text = qualified({ namespace, name })) {
   if (resource === "pods") return link("workloads", { namespace, pod: name }, text);
+  if (Object.hasOwn(WORKLOADS, resource)) return link("workloads", { resource, namespace, name }, text);
   return resource === "nodes" ? link("nodes", { name }, text) : link("objects", { resource, namespace, name }, text);
 }
 

@@ -3,7 +3,8 @@
 import * as api from "./api.js";
 import { claims } from "./claims.js";
 import { clients } from "./clients.js";
-import { card, code, h, problem, query } from "./dom.js";
+import { command } from "./command.js";
+import { card, h, problem, query } from "./dom.js";
 import { helm } from "./helm.js";
 import { network } from "./network.js";
 import { nodes } from "./nodes.js";
@@ -65,7 +66,7 @@ async function signInHelp() {
   return card(
     "Sign in",
     await oidc.signInButton(),
-    h("p", {}, "To act as the user of your kubeconfig, run ", code("kontiki ui"), " and open the link that it prints."),
+    h("p", {}, "To act as the user of your kubeconfig, run ", command`kontiki ui`, " and open the link that it prints."),
   );
 }
 

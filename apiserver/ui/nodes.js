@@ -2,7 +2,7 @@
 
 import * as api from "./api.js";
 import { charts } from "./charts.js";
-import { ago, bytes, card, code, cores, gauge, h, link, mark, quantity, quiet, table } from "./dom.js";
+import { age, ago, bytes, card, code, cores, gauge, h, link, mark, quantity, quiet, table } from "./dom.js";
 import { eventsOf, eventTable, live, objectLink, ROWS_MAX, serverPager } from "./lists.js";
 import { objectTable } from "./objects.js";
 
@@ -40,6 +40,7 @@ async function nodeTable(items) {
     ["State", state],
     ["Address", ({ status }) => status.addresses?.find(({ type }) => type === "InternalIP")?.address],
     ["Version", ({ status }) => status.nodeInfo?.kubeletVersion],
+    ["Age", ({ metadata }) => age(metadata.creationTimestamp), "number"],
     ["CPU", use("cpu", cores), "long titled"],
     ["Memory", use("memory", bytes), "long"],
   ], items, "The cluster has no nodes.");

@@ -29,6 +29,12 @@ export function cause(row) {
     row.writtenBy && h("div", { class: "quiet" }, `written by ${writer(row.writtenBy)}`)];
 }
 
+/**
+ * A revision within a transaction stands for its end, so the state before a change is that of the older version.
+ * @type {(versions: Json[], row: Json) => number}
+ */
+export const revisionBefore = (versions, row) => versions[versions.indexOf(row) + 1]?.revision ?? row.revision - 1;
+
 /** Adds the writes of controllers and node agents to the timeline, or to the versions of an object. */
 export function automaticSwitch(parameters) {
   const onchange = () => (location.hash = `timeline?${query({ ...parameters, all: parameters.all ? "" : "true" })}`);
@@ -47,8 +53,7 @@ export async function object(body, target, parameters) {
   if (isDeleted) body.append(undelete(target, versions[0]));
   if (revert) body.append(await revertCard(target, revert).catch(problem));
   if (conflicts.length) body.append(conflictsCard(conflicts));
-  // A revision within a transaction stands for its end, so the state before a change is that of the older version.
-  const before = (row) => versions[versions.indexOf(row) + 1]?.revision ?? row.revision - 1;
+  const before = (row) => revisionBefore(versions, row);
   const first = versions.find((row) => from === `rev:${row.revision - 1}` && row.request === "transactions");
   if (from) body.append(await api.get(path, { history: "diff", from: first ? `rev:${before(first)}` : from, to }).then(diffCard, problem));
   const [rows, pager] = paged("timeline", parameters, versions, "page", 10);

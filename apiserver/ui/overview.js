@@ -2,15 +2,17 @@
 
 import * as api from "./api.js";
 import { charts } from "./charts.js";
-import { ago, bytes, card, clock, code, counted, duration, h, mark, number, problem, quiet, secondsSince, show, table, tile } from "./dom.js";
+import { command } from "./command.js";
+import { ago, bytes, card, clock, code, counted, duration, h, link, mark, number, problem, quiet, secondsSince, show, table, tile } from "./dom.js";
 import { objectLink, paged } from "./lists.js";
+import { revertButton } from "./repairs.js";
 
 /** @type {Record<string, Tone>} */
 const TONES = { healthy: "good", degraded: "warn", unavailable: "bad", critical: "bad", warning: "warn", info: "quiet" };
 /** The subjects of findings that are no objects, whatever custom kinds the cluster has. */
 const NO_OBJECTS = ["server", "check", "user", "webhook", "manifest", "rotation"];
 /** The warnings which mean that something already fails. */
-const OUTAGES = ["WorkloadDown", "VolumeLost", "VolumeFull"];
+const OUTAGES = ["WorkloadDown", "RolloutStalled", "VolumeLost", "VolumeFull"];
 const FINDINGS_MAX = 15;
 /** The server gives up its own checks earlier. */
 const STATUS_SECONDS_MAX = 25;
@@ -40,7 +42,7 @@ export async function overview(body, parameters, signal) {
     show(details, content);
   }, (error) => {
     heading.replaceChildren(headline({}));
-    details.replaceChildren(card("The status cannot be loaded", problem(error), h("p", {}, "On a server, try ", code("kontiki status"), ".")));
+    details.replaceChildren(card("The status cannot be loaded", problem(error), h("p", {}, "On a server, try ", command`kontiki status`, ".")));
   }, PAUSE_SECONDS_MAX);
 }
 
@@ -49,6 +51,10 @@ function headline({ health = "unknown", workers, findings = [] }) {
   const down = findings.filter(({ name }) => name === "WorkloadDown").length;
   if (down > 0) return mark("bad", `The cluster is ${health}; ${counted(down, "workload")} ${down > 1 ? "are" : "is"} down`);
   if (health === "unknown") return mark("warn", "The health of the cluster is unknown");
+  const unready = workers?.unreadyWorkloads?.length;
+  if (unready > 0) return mark(health === "unavailable" ? "bad" : "warn", `The cluster is ${health}; ${counted(unready, "workload")} ${unready > 1 ? "have" : "has"} no ready pod`);
+  const stalled = findings.filter(({ name }) => name === "RolloutStalled").length;
+  if (stalled > 0) return mark(health === "unavailable" ? "bad" : "warn", `The cluster is ${health}; ${counted(stalled, "rollout")} ${stalled > 1 ? "have" : "has"} stalled`);
   const failing = workers?.failingPods?.length;
   const but = failing > 0 ? `; ${counted(failing, "pod")} ${failing > 1 ? "keep" : "keeps"} failing` : "";
   return mark(TONES[health] ?? "warn", `The cluster is ${health}${but}`);
@@ -62,7 +68,8 @@ function page(status, parameters, resources) {
   const [findings, pager] = paged("overview", parameters, all, "findings", FINDINGS_MAX);
   return [
     h("div", { class: "tiles" }, tiles(status)),
-    findings.length > 0 && card("What to do", h("ul", { class: "findings" }, findings.map((one) => incident(one, resources))), pager),
+    findings.length > 0 && h("section", { id: "findings" }, h("h2", {}, "What to do"),
+      h("ul", { class: "findings" }, findings.map((one) => incident(one, resources))), pager),
     card("Servers", members(status)),
   ];
 }
@@ -85,7 +92,7 @@ function incident([cause, ...symptoms], resources) {
 }
 
 /** @type {(finding: Json, resources: Resource[]) => Child} */
-function finding({ health, name, severity, subject, what }, resources) {
+function finding({ health, name, severity, subject, what, changes = [] }, resources) {
   const [kind, ...path] = subject?.split("/") ?? [];
   const resource = !NO_OBJECTS.includes(kind) &&
     resources.find((one) => [one.kind.toLowerCase(), one.resource].includes(kind) && path.length === (one.namespaced ? 2 : 1))?.resource;
@@ -93,7 +100,23 @@ function finding({ health, name, severity, subject, what }, resources) {
     h("p", { class: "controls" }, mark(OUTAGES.includes(name) ? "bad" : TONES[severity ?? health] ?? "warn", severity ?? health), name && h("strong", {}, name),
       resource ? objectLink(resource, { namespace: path.at(-2), name: path.at(-1) }, subject) : subject && quiet(subject),
       health === "unknown" && quiet("not checked")),
-    h("p", {}, what)];
+    h("p", {}, what),
+    changes.map((change) => earlierChange(change, resources))];
+}
+
+/**
+ * A change that came before a finding, and need not be its cause.
+ * @type {(change: Json, resources: Resource[]) => Child}
+ */
+function earlierChange({ resource, namespace, name, before, time, user, client, change, what }, resources) {
+  const target = { resource, namespace, name };
+  const writer = client && user ? `${client} (user ${user})` : client || user || "the server";
+  // Pushed images are no objects of the API.
+  const isObject = resources.some((one) => one.resource === resource);
+
+  return h("p", { class: "controls change" }, h("span", {}, quiet(`changed ${ago(time)} by ${writer}: `), what),
+    isObject && link("timeline", target, change === "deleted" ? "Undelete" : "History"),
+    isObject && change === "updated" && revertButton(target, before));
 }
 
 /** @param {Json} status */
@@ -125,6 +148,9 @@ function lastBackup({ last, archivedUntil, failure }, volumes) {
   const parts = [last ? `${lost(archivedUntil ?? last.time)} of objects` : "all objects", ...ofVolumes].filter(Boolean);
   const oldest = [archivedUntil ?? last?.time, volumes?.oldest].filter(Boolean).sort()[0];
   const note = `A loss now would cost ${parts.join(", ")}.${last && !last.verified ? " Not verified." : ""}`;
+  if (volumes?.hookFailed > 0) {
+    return tile("Last backup", "Incomplete", `The hook of the last backup has failed for ${counted(volumes?.hookFailed, "volume")}.`, "warn");
+  }
   return tile("Last backup", last ? ago(oldest) : "None", note, (!last || failure || volumes?.without > 0) && "warn");
 }
 

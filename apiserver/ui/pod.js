@@ -1,12 +1,13 @@
 // One pod: why it is not running, its containers with their images, CPU and memory, its events and its log.
 
 import * as api from "./api.js";
-import { bytes, card, code, cores, h, link, mark, number, problem, quantity, query, quiet, show, table } from "./dom.js";
+import { editHint } from "./confirm.js";
+import { ago, bytes, card, code, cores, h, link, mark, quantity, quiet, table } from "./dom.js";
 import { eventsOf, eventTable, live, objectLink } from "./lists.js";
+import { containersOf, logCard } from "./log.js";
+import { deleteButton } from "./repairs.js";
 import { reasons } from "./scheduling.js";
 
-const LOG_LINES_MAX = 500;
-const LOG_BYTES_MAX = 1 << 20;
 /** A node that does not answer must not delay the reason for the state of its pod. */
 const USAGE_SECONDS_MAX = 3;
 
@@ -15,8 +16,6 @@ export async function pod(body, parameters, signal) {
   body.append(live(signal, 5, () => podCard(parameters)), logCard(parameters, signal));
 }
 
-/** @param {Json} pod */
-const containersOf = ({ status = {} }) => [...(status.initContainerStatuses ?? []), ...(status.containerStatuses ?? [])];
 const exit = ({ exitCode, reason }) => `exited with code ${exitCode}${reason ? ` (${reason})` : ""}`;
 
 /**
@@ -67,8 +66,10 @@ async function podCard(parameters) {
   const isRunning = containersOf(pod).some((one) => one.state.running);
   const [events, usage] = await Promise.all([eventsOf(pod), isRunning ? usageOf(pod) : { absence: "no container is running." }]);
   const warning = state.tone === "warn" && events?.find((event) => event.type === "Warning");
-  return card(`Pod ${name}`,
-    h("p", {}, mark(state.tone, state.text), pod.spec.nodeName && [" on node ", objectLink("nodes", { name: pod.spec.nodeName })]),
+  return h("section", {},
+    h("div", { class: "controls head" }, h("h2", {}, `Pod ${name}`), editHint(), deleteButton(pod)),
+    h("p", {}, mark(state.tone, state.text), pod.spec.nodeName && [" on node ", objectLink("nodes", { name: pod.spec.nodeName })],
+      quiet(`, created ${ago(pod.metadata.creationTimestamp)}`)),
     h("p", { id: "why" }, state.why, warning && ` ${warning.message}`),
     h("p", { class: "controls" }, history, link("objects", { resource: "pods", namespace, name }, "Manifest"),
       isRunning && link("terminal", { namespace, pod: name }, "Terminal")),
@@ -125,47 +126,4 @@ function bounds(resources, resource, format) {
     const amount = resources?.[`${bound}s`]?.[resource];
     return amount ? `${bound} ${format(quantity(amount))}` : `no ${bound}`;
   }).join(", ");
-}
-
-/**
- * The end of a log. It follows new lines unless the user has scrolled up or selected text.
- * @param {ViewParameters} parameters
- * @param {AbortSignal} signal
- */
-function logCard(parameters, signal) {
-  const [head, note, output] = [h("div"), h("div"), h("pre", { id: "log", class: "wrap tall", tabindex: 0, hidden: true })];
-  const section = h("section", { hidden: true }, head, output, note);
-  const path = api.pathOf("v1", "pods", parameters.namespace, parameters.pod);
-  api.repeat(signal, 5, async () => {
-    // The card of the pod shows why it cannot be read.
-    const started = containersOf(await api.get(path).catch(() => ({}))).filter(({ state, lastState }) => !state.waiting || lastState?.terminated);
-    // Without a choice, it is the container that most likely explains the state.
-    const container = started.find(({ name }) => name === parameters.container) ?? started.find(({ ready }) => !ready) ?? started.at(-1);
-    section.hidden = !container;
-    if (!container) return;
-    const previous = !!container.state.waiting || (!!parameters.previous && !!container.lastState?.terminated);
-    show(head, logHead(parameters, started, container, previous));
-    const text = await api.text(`${path}/log`, { container: container.name, previous, tailLines: LOG_LINES_MAX, limitBytes: LOG_BYTES_MAX });
-    const follows = output.scrollHeight - output.scrollTop - output.clientHeight < 20;
-    output.hidden = !text;
-    if (follows) {
-      if (output.textContent !== text) show(output, text);
-      output.scrollTop = output.scrollHeight;
-    }
-    const isCut = new TextEncoder().encode(text).length >= LOG_BYTES_MAX;
-    show(note, h("p", { class: isCut ? "warn" : "quiet" }, !text && "The log is empty.", !follows && "Scroll to the end to see new lines. ",
-      isCut ? `The newest lines are missing, because the last ${LOG_LINES_MAX} take more than ${bytes(LOG_BYTES_MAX)}. Use kubectl logs.`
-        : text.split("\n").length > LOG_LINES_MAX && `These are the last ${number(LOG_LINES_MAX)} lines.`));
-  }, (error) => show(note, problem(error)));
-  return section;
-}
-
-/** @type {(parameters: ViewParameters, started: Json[], container: Json, previous: boolean) => Child} */
-function logHead(parameters, started, { name, state, lastState }, previous) {
-  const select = h("select", { id: "container" }, started.map((one) => h("option", { selected: one.name === name }, one.name)));
-  select.onchange = () => (location.hash = `workloads?${query({ ...parameters, container: select.value, previous: "" })}`);
-  return h("div", { class: "controls log" }, h("h2", {}, `Log of ${name}`, previous && ", last run"),
-    !state.waiting && lastState?.terminated &&
-      link("workloads", { ...parameters, container: name, previous: previous ? "" : "true" }, previous ? "Present run" : "Last run"),
-    started.length > 1 && h("label", {}, "Container ", select));
 }

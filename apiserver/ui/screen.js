@@ -225,10 +225,11 @@ export class Screen {
 }
 
 /**
+ * The style after a command that sets colors.
  * @param {Style} before
  * @param {number[]} numbers
  */
-function styled(before, numbers) {
+export function styled(before, numbers) {
   let style = { ...before };
   const next = () => numbers.shift() ?? 0;
   while (numbers.length) {

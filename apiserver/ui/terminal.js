@@ -1,7 +1,7 @@
 // A shell in a container, over the WebSocket protocol of `kubectl exec`. A link never starts one; the user has to click.
 
 import * as api from "./api.js";
-import { h, quiet } from "./dom.js";
+import { h, quiet, styledText } from "./dom.js";
 import { objectLink } from "./lists.js";
 import { Screen, SCROLLBACK_MAX } from "./screen.js";
 
@@ -23,7 +23,7 @@ export async function terminal(body, { namespace = "default", pod = "", containe
   const obstacle = !running.length ? "No container is running." : !api.current().edit && "Switch on Edit first.";
   const containers = h("select", {}, running.map(({ name }) => h("option", { selected: name === container }, name)));
   const button = h("button", { id: "connect", disabled: !!obstacle }, "Open a shell");
-  const [note, box] = [h("p", { role: "status" }, obstacle), h("div", { class: "terminal" })];
+  const [note, box] = [h("p", { role: "status" }, obstacle), h("div", { class: "terminal console" })];
   button.onclick = async () => {
     button.disabled = true;
     note.replaceChildren(quiet("Shift+Tab leaves the terminal. The connection ends when you leave this view."));
@@ -126,10 +126,5 @@ function line(row, cursor) {
     if (x !== cursor && last?.style === style) last.text += text;
     else runs.push({ text, style: x === cursor ? { ...style, inverse: !style.inverse } : style });
   });
-  return h("div", {}, runs.map(({ text, style: { color = "var(--text)", background = "var(--code)", bold, underline, inverse } }) => {
-    const span = h("span", {}, text);
-    Object.assign(span.style, inverse ? { color: background, background: color } : { color, background },
-      bold && { fontWeight: "bold" }, underline && { textDecoration: "underline" });
-    return span;
-  }));
+  return h("div", {}, runs.map(({ text, style }) => styledText(text, style)));
 }

@@ -1,7 +1,8 @@
 // What people and their tools have changed, the newest first and in pages. One object of the list opens in `object.js`.
 
 import * as api from "./api.js";
-import { card, clock, counted, groups, h, link, query, quiet, svg, table } from "./dom.js";
+import { plot, scaleTop } from "./charts.js";
+import { card, clock, counted, groups, h, link, number, query, quiet, svg, table } from "./dom.js";
 import { namespacePicker, paged, qualified, timeOf } from "./lists.js";
 import { automaticSwitch, cause, change, object, writer } from "./object.js";
 
@@ -96,13 +97,13 @@ function histogram(changes, shown) {
   /** @param {Json} row */
   const bar = ({ time }) => Math.floor((BARS * (Date.parse(time) - start)) / (end - start + 1));
   const [counts, marked] = [groups(changes, bar), new Set(shown.map(bar))];
+  const top = scaleTop(Math.max(2, counts[0][1].length));
   const bars = counts.map(([x, { length }]) => {
-    const height = 8 + (92 * length) / counts[0][1].length;
+    const height = Math.max(2, (100 * length) / top);
     return svg("rect", { x, width: 0.8, y: 100 - height, height, class: !marked.has(x) && "outside" });
   });
-  return h("div", { class: "chart" },
-    svg("svg", { class: "axis", viewBox: `0 0 ${BARS} 100`, preserveAspectRatio: "none", role: "img", "aria-label": "Changes over time" }, bars),
-    h("p", {}, quiet(clock(start)), quiet(clock(end))));
+  const drawing = svg("svg", { class: "axis", viewBox: `0 0 ${BARS} 100`, preserveAspectRatio: "none", role: "img", "aria-label": "Changes over time" }, bars);
+  return h("div", { class: "chart" }, plot(drawing, [number(top), number(top / 2), "0"], start, end));
 }
 
 /**

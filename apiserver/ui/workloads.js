@@ -1,9 +1,12 @@
-// The pods of all namespaces or of one below their owners, those with a problem first.
+// The pods of all namespaces or of one below their owners, those with a problem first. One owner opens in `workload.js`.
 
 import * as api from "./api.js";
-import { card, groups, h, link, mark, number, quiet } from "./dom.js";
+import { card, groups, h, link, mark, number, quiet, SEVERITY, table } from "./dom.js";
 import { field, live, namespacePicker, objectLink, paged, qualified, scope, scopeNote } from "./lists.js";
 import { pod, podState } from "./pod.js";
+import { workloadState } from "./rollout.js";
+import { podColumns, usageReader } from "./usage.js";
+import { workload } from "./workload.js";
 
 /** @type {[string, string][]} */
 const KINDS = [
@@ -16,10 +19,11 @@ const ROOTS_MAX = 15;
 /** Number of objects of one kind that are read unless the user has chosen a namespace. So many pods take about 2 MB. */
 const OF_KIND_MAX = 500;
 const DEPTH_MAX = 4;
-const ORDER = { bad: 0, warn: 1, good: 2, quiet: 3 };
 
 /** @type {View} */
 export async function workloads(body, given, signal) {
+  if (given.resource) return workload(body, given, signal);
+
   const parameters = given.pod ? { namespace: "default", ...given } : given;
   const { namespace, filter } = parameters;
   const kept = { namespace, filter };
@@ -31,11 +35,17 @@ export async function workloads(body, given, signal) {
     return body.append(h("section", {}, "No namespace was found in which you may list pods. Enter a namespace, or ask for the role view in one."));
   }
   const single = visible.namespaces.length === 1 && visible.namespaces[0];
+  const readUsage = usageReader();
   body.append(live(signal, 5, async () => {
     const lists = (await Promise.all(visible.namespaces.map((one) => listAll(one, !!namespace)))).flat();
     const objects = [...new Map(lists.flatMap(({ items }) => items).map((item) => [item.metadata.uid, item])).values()];
+    // The use of many pods would take a request to every node.
+    const isMeasured = !lists.some(({ kind, items, isCut }) => kind === "Pod" && (isCut || items.length > OF_KIND_MAX));
+    const samples = isMeasured ? await Promise.all(visible.namespaces.map((one) => readUsage(one))) : [];
+    const usage = new Map(samples.flatMap((sample) => [...sample]));
     return card(single ? `Namespace ${single}` : visible.isRestricted ? "Your namespaces" : "All namespaces",
-      scopeNote("workloads", "pods", visible), cutNote(lists, filter), roots(objects, parameters, !single));
+      scopeNote("workloads", "pods", visible), cutNote(lists, filter), roots(objects, usage, parameters, !single),
+      !isMeasured && h("p", { class: "quiet" }, `With more than ${number(OF_KIND_MAX)} pods, only the page of a workload shows CPU and memory.`));
   }));
 }
 
@@ -54,7 +64,7 @@ async function listAll(namespace, isWhole) {
       throw error;
     });
     const resource = [plural, ...version.split("/").slice(0, -1)].join(".");
-    const stated = items.map((item) => ({ ...item, kind, resource, state: kind === "Pod" ? podState(item) : ownerState(kind, item) }));
+    const stated = items.map((item) => ({ ...item, kind, resource, state: kind === "Pod" ? podState(item) : workloadState(kind, item) }));
     return { kind, isCut: isCut || !!metadata?.continue, items: stated };
   };
   const lists = await Promise.all(KINDS.map((kind) => list(kind)));
@@ -72,8 +82,8 @@ function cutNote(lists, filter) {
     filter && [", or ", link("search", { text: filter }, "search the whole cluster")], ".");
 }
 
-/** @type {(all: Json[], parameters: ViewParameters, hasNamespaces: boolean) => Child} */
-function roots(all, parameters, hasNamespaces) {
+/** @type {(all: Json[], usage: import("./usage.js").Usage, parameters: ViewParameters, hasNamespaces: boolean) => Child} */
+function roots(all, usage, parameters, hasNamespaces) {
   const objects = all.filter(({ metadata }) => metadata.name.includes(parameters.filter ?? ""));
   const known = new Set(objects.map((object) => object.metadata.uid));
   /** @param {Json} object */
@@ -81,40 +91,45 @@ function roots(all, parameters, hasNamespaces) {
   const owned = new Map(groups(objects, owner));
   /** @type {(object: Json, depth: number) => number} A failing pod moves its owners to the front. */
   const worst = ({ state, metadata }, depth) => (depth < DEPTH_MAX ? owned.get(metadata.uid) ?? [] : [])
-    .reduce((rank, child) => Math.min(rank, worst(child, depth + 1)), ORDER[state.tone]);
+    .reduce((rank, child) => Math.min(rank, worst(child, depth + 1)), SEVERITY[state.tone]);
   const ranks = new Map(objects.map((object) => [object, worst(object, 1)]));
+
+  /** @type {(uid?: string) => Json[]} */
   const below = (uid) => {
     const isPast = ({ kind, spec, metadata }) => metadata.ownerReferences && kind === "ReplicaSet" && !spec.replicas && !owned.has(metadata.uid);
-    return (owned.get(uid) ?? []).filter((child) => !isPast(child)).sort((one, other) => Number(ranks.get(one)) - Number(ranks.get(other)));
+    const children = (owned.get(uid) ?? []).filter((child) => !isPast(child));
+    // Between rollouts, the ReplicaSet only repeats its Deployment.
+    const isOnly = uid && children.length === 1 && children[0].kind === "ReplicaSet";
+    const shown = isOnly ? owned.get(children[0].metadata.uid) ?? [] : children;
+    return shown.toSorted((one, other) => Number(ranks.get(one)) - Number(ranks.get(other)));
   };
-  // Owners can form a circle, which the parameter `owner` could enter.
-  const level = (children, depth, more) => children.length > 0 && h("ul", { class: "tree" }, children.map((child) => {
-    const own = depth < DEPTH_MAX ? below(child.metadata.uid) : [];
-    const rest = own.length > CHILDREN_MAX &&
-      link("workloads", { namespace: child.metadata.namespace, owner: child.metadata.uid }, `and ${number(own.length - CHILDREN_MAX)} more`);
-    return h("li", {}, line(child, hasNamespaces && depth === 1), level(own.slice(0, CHILDREN_MAX), depth + 1, rest));
-  }), more && h("li", {}, more));
+
+  /** @type {(object: Json, depth: number) => Json[]} */
+  const podsOf = (object, depth) => {
+    if (object.kind === "Pod") return [object];
+    return (depth < DEPTH_MAX ? owned.get(object.metadata.uid) ?? [] : []).flatMap((child) => podsOf(child, depth + 1));
+  };
+
+  /** @type {(object: Json, depth: number) => Json[]} Owners can form a circle, which the parameter `owner` could enter. */
+  const rows = (object, depth) => {
+    const own = depth < DEPTH_MAX ? below(object.metadata.uid) : [];
+    return [{ ...object, depth, hidden: own.length - CHILDREN_MAX }, ...own.slice(0, CHILDREN_MAX).flatMap((child) => rows(child, depth + 1))];
+  };
+
+  /** @param {Json} row */
+  const state = ({ state, metadata, hidden }) => [mark(state.tone, state.text),
+    hidden > 0 && [" ", link("workloads", { namespace: metadata.namespace, owner: metadata.uid }, `show all ${number(hidden + CHILDREN_MAX)}`)],
+    h("p", { class: "quiet" }, state.why)];
+
   const [shown, pager] = paged("workloads", parameters, below(parameters.owner), "page", ROOTS_MAX);
-  return [level(shown, 1) || h("p", { class: "quiet" }, "No workloads were found."), pager];
+  return [table([
+    ["Name", (row) => name(row, hasNamespaces && row.depth === 1), "long name"],
+    ["State", state, "long plain"],
+    ...podColumns(usage, (row) => podsOf(row, 1)),
+  ], shown.flatMap((object) => rows(object, 1)), "No workloads were found."), pager];
 }
 
-/** @type {(object: Json, hasNamespace: boolean) => Child} */
-function line({ kind, resource, metadata, spec, state }, hasNamespace) {
-  return [
-    quiet(`${kind} `), objectLink(resource, metadata, hasNamespace ? qualified(metadata) : metadata.name), " ",
-    mark(state.tone, state.text), kind === "Pod" && spec.nodeName && ORDER[state.tone] < ORDER.good && quiet(` on ${spec.nodeName}`),
-    state.why && h("p", { class: "quiet" }, state.why),
-  ];
-}
-
-/** @type {(kind: string, owner: Json) => {tone: Tone, text: string, why?: string}} */
-function ownerState(kind, { spec, status = {} }) {
-  if (kind === "CronJob") return { tone: "quiet", text: spec.suspend ? "suspended" : spec.schedule };
-  const holds = (type, value) => status.conditions?.find((found) => found.type === type && found.status === value);
-  const failure = holds("ReplicaFailure", "True") ?? holds("Failed", "True") ?? holds("Progressing", "False");
-  if (failure) return { tone: "bad", text: failure.reason, why: failure.message };
-  if (kind === "Job") return holds("Complete", "True") ? { tone: "quiet", text: "complete" } : { tone: "good", text: "running" };
-  const [ready = 0, wanted = 0] =
-    kind === "DaemonSet" ? [status.numberReady, status.desiredNumberScheduled] : [status.readyReplicas, spec.replicas];
-  return { tone: ready >= wanted ? "good" : ready > 0 ? "warn" : "bad", text: `${ready} of ${wanted} ready` };
+/** @type {(row: Json, hasNamespace: boolean) => Child} */
+function name({ kind, resource, metadata, depth }, hasNamespace) {
+  return h("div", { class: `depth-${depth}` }, quiet(`${kind} `), objectLink(resource, metadata, hasNamespace ? qualified(metadata) : metadata.name));
 }

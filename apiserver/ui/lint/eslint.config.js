@@ -3,6 +3,8 @@
 import js from "@eslint/js";
 
 const MARKUP = ["innerHTML", "outerHTML", "insertAdjacentHTML", "setHTMLUnsafe", "srcdoc"];
+const COMMAND = String.raw`/\b(kubectl|kontiki|helm) |^(kubectl|kontiki)$/`;
+const COMMANDS = [`Literal[value=${COMMAND}]`, `TemplateLiteral:not(TaggedTemplateExpression[tag.name="command"] > *) > TemplateElement[value.raw=${COMMAND}]`];
 
 export default [js.configs.recommended, {
   rules: {
@@ -15,5 +17,6 @@ export default [js.configs.recommended, {
     "max-lines": ["error", 600],
     "max-lines-per-function": ["error", 70],
     "no-restricted-properties": ["error", ...MARKUP.map((property) => ({ property, message: "Build elements with h(), so that text stays text." }))],
+    "no-restricted-syntax": ["error", ...COMMANDS.map((selector) => ({ selector, message: "Write a command with the tag command, which quotes its arguments." }))],
   },
 }];
