@@ -146,6 +146,7 @@ catalog! {
     }
     objects {
         CheckIncomplete: Warning,
+        NamespacePartlyChecked: Info,
         WritersFighting: Info,
         ManifestNotApplied: Info,
         NodeNotReady: Warning,

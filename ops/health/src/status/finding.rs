@@ -140,6 +140,10 @@ impl HealthFinding {
                 matches!(other, Some(FindingName::NodeSilent | FindingName::NodeClockSkew))
             }
             FindingName::CheckIncomplete => is_of_objects && other != Some(FindingName::CheckIncomplete),
+            FindingName::NamespacePartlyChecked => {
+                let partial = self.subject.strip_prefix("namespace/");
+                is_of_objects && partial.is_some() && namespace(subject) == partial
+            }
             FindingName::NodeNotReady | FindingName::NodeSilent | FindingName::NodeUnreachable => {
                 // Only these two are judged without the help of the node.
                 subject == self.subject
