@@ -89,6 +89,11 @@ pub fn record_former(volume: &mut Value, newest: FormerDataset) {
     volume["metadata"]["annotations"][FORMER] = serde_json::to_string(&all).expect("plain data").into();
 }
 
+/// When a move, a restore or a recovery last gave the volume another dataset.
+pub fn replaced_at(volume: &Value) -> Option<Timestamp> {
+    former(volume).first().map(|newest| newest.until)
+}
+
 fn former(volume: &Value) -> Vec<FormerDataset> {
     annotation(volume, FORMER)
         .and_then(|text| serde_json::from_str(text).ok())

@@ -7,6 +7,7 @@ use json_tree::Value;
 use serde::{Deserialize, Serialize};
 
 use crate::directories::{self, annotation};
+use crate::kept;
 use crate::tree::list_at;
 
 /// The setting of the cluster with the interval of volumes whose claims name none, and its default.
@@ -22,6 +23,9 @@ pub const SECRET: &str = "kontiki-volume-backups";
 pub const NEVER: &str = "never";
 /// The shortest interval.
 pub const INTERVAL_MIN: Duration = Duration::from_mins(1);
+
+/// The time that the pods of a volume get to start on other data. A hook such as a dump fails while its database recovers.
+pub const STARTUP: Duration = Duration::from_mins(5);
 
 /// The time between two writes of [`VolumeBackupStatus::running`]. A shorter backup writes none.
 pub const PROGRESS_EVERY: Duration = Duration::from_secs(10);
@@ -71,6 +75,9 @@ pub struct CompletedBackup {
     pub pause_ms: u64,
     /// The size of the files.
     pub bytes: u64,
+    /// Whether a hook has failed. The files are saved, but may lack the dump that a restore needs.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_failed_hook: bool,
 }
 
 impl VolumeBackupStatus {
@@ -98,6 +105,11 @@ pub fn interval_of(claim: &Value, setting: &str) -> Option<Duration> {
         .chain([setting])
         .find_map(|text| interval(text).ok())
         .flatten()
+}
+
+/// Whether an instant is within [`STARTUP`] of the last move, restore or recovery of a volume. Clocks differ, so it may be earlier.
+pub fn is_starting(volume: &Value, time: Timestamp) -> bool {
+    kept::replaced_at(volume).is_some_and(|replaced| time.duration_since(replaced).unsigned_abs() < STARTUP)
 }
 
 /// Whether a claim is that of a generic ephemeral volume.

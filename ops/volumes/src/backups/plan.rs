@@ -3,8 +3,10 @@
 
 use std::time::Duration;
 
+use api_objects::volume_backups::{self, INTERVAL_MIN, VolumeBackupStatus};
 use aws_lc_rs::digest::{SHA256, digest};
 use jiff::SignedDuration;
+use json_tree::Value;
 
 use crate::context::MemberServer;
 
@@ -23,6 +25,16 @@ pub(super) struct RecentBackups {
     pub(super) own: Option<Duration>,
     /// How often this process has failed since, and the time since the last failure.
     pub(super) failed: Option<(u32, Duration)>,
+}
+
+/// The interval that follows the last backup of a volume. One whose hook has failed because the pod was just starting on other
+/// data is repeated soon.
+pub(super) fn interval_after_last(volume: &Value, interval: Duration) -> Duration {
+    let last = VolumeBackupStatus::of(volume).last;
+    let was_too_early =
+        last.is_some_and(|last| last.has_failed_hook && volume_backups::is_starting(volume, last.time));
+
+    if was_too_early { INTERVAL_MIN } else { interval }
 }
 
 /// The time until the next backup.
@@ -82,6 +94,10 @@ pub(super) fn is_on_host(server: &MemberServer, node: &str) -> bool {
 mod tests {
     use std::collections::BTreeMap;
 
+    use api_objects::kept::FORMER;
+    use api_objects::volume_backups::STATUS;
+    use json_tree::json;
+
     use super::*;
 
     /// A server on a node of the same name.
@@ -105,6 +121,28 @@ mod tests {
         in_charge(servers, &format!("pvc-{volume}"), last, avoided)
             .map(|one| one.name.clone())
             .unwrap_or_default()
+    }
+
+    #[test]
+    fn a_hook_that_fails_right_after_a_restore_is_repeated_soon() {
+        let hour = Duration::from_hours(1);
+
+        for (time, has_failed_hook, expected) in [
+            ("2027-01-01T00:00:05Z", true, INTERVAL_MIN),
+            ("2027-01-01T00:00:05Z", false, hour),
+            ("2027-01-01T00:05:05Z", true, hour),
+        ] {
+            let former = json!([{"host": "h", "until": "2027-01-01T00:00:00Z"}]);
+
+            let status = json!({"last": {
+                "time": time, "destination": "/b", "server": "s", "isOnSameHost": false, "pauseMs": 1, "bytes": 1,
+                "hasFailedHook": has_failed_hook,
+            }});
+
+            let annotations = json!({FORMER: former.to_string(), STATUS: status.to_string()});
+            let volume = json!({"metadata": {"annotations": annotations}});
+            assert_eq!(interval_after_last(&volume, hour), expected, "{time}");
+        }
     }
 
     #[test]

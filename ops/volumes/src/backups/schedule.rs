@@ -329,7 +329,12 @@ impl VolumeBackupScheduler<'_> {
                 .as_deref()
                 .is_some_and(|text| text != coverage::INVALID_INTERVAL);
 
-        let wait = interval.map(|interval| plan::next_in(interval, self.past(volume)));
+        let wait = interval.map(|interval| {
+            plan::next_in(
+                plan::interval_after_last(&volume.object, interval),
+                self.past(volume),
+            )
+        });
 
         if !has_failed && failure != mistake && wait != Some(Duration::ZERO) {
             return Some(VolumeNeed::Correction(mistake));

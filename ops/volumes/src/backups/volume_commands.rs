@@ -434,6 +434,7 @@ async fn record(
             is_on_same_host,
             pause_ms: outcome.pause_ms,
             bytes: snapshot.bytes,
+            has_failed_hook: of_hook.is_some(),
         };
 
         tracing::info!(

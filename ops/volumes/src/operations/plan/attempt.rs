@@ -11,6 +11,7 @@ use api_objects::directories::{self, USED, annotation};
 use api_objects::kept::{self, FormerDataset};
 use api_objects::provisioning::{self, SELECTED_NODE};
 use api_objects::tree::{int_at, set, str_at};
+use api_objects::volume_backups::{STATUS, VolumeBackupStatus};
 use command::failure::{Failure, FailureCode};
 use jiff::Timestamp;
 use json_tree::{Value, json};
@@ -571,6 +572,20 @@ fn name_new_dataset(
     annotate(volume, LOCK, None);
     annotate(volume, USED, Some("yes"));
     directories::record_owner(volume, &claim.uid);
+    forget_backup_attempts(volume);
+}
+
+/// The attempts were those for the old dataset, whose node may be lost. The new one has had none.
+fn forget_backup_attempts(volume: &mut Value) {
+    let last = VolumeBackupStatus::of(volume).last;
+
+    let status = last.map(|last| VolumeBackupStatus {
+        last: Some(last),
+        ..VolumeBackupStatus::default()
+    });
+
+    let text = status.map(|status| json!(status).to_string());
+    annotate(volume, STATUS, text.as_deref());
 }
 
 /// A volume as the API server would store it after its creation.

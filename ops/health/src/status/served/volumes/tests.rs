@@ -57,6 +57,7 @@ fn backed_up(
         is_on_same_host,
         pause_ms: 1,
         bytes: 1,
+        has_failed_hook: false,
     });
 
     let status = json!(VolumeBackupStatus {
