@@ -30,6 +30,8 @@ mod manifests;
 mod names;
 #[path = "tidy/pod_fields.rs"]
 mod pod_fields;
+#[path = "tidy/printed_commands.rs"]
+mod printed_commands;
 #[path = "tidy/shell.rs"]
 mod shell;
 #[path = "tidy/upstream.rs"]

@@ -5,13 +5,14 @@ use std::path::PathBuf;
 use clap::Args;
 use command::failure::{Failure, FailureCode, FailureContext};
 use command::process::run;
-use command::shell::quoted;
 use http::{Method, Request, header};
 use hyper::body::Bytes;
 use json_tree::Value;
 use kontiki_cluster::kubeconfig::{ANSWER_MAX, KubeconfigClient, KubeconfigOverrides, StreamedBody};
 use kontiki_local::ExistingCluster;
 use netproxy::views::{items, text};
+use values::command_line;
+use values::shell::CommandLine;
 
 use super::table::safe;
 
@@ -129,7 +130,7 @@ impl ApiFlags {
     }
 
     /// These flags for another command, each after a space.
-    pub(super) fn flags(&self) -> String {
+    pub(super) fn flags(&self) -> CommandLine {
         let file = self.kubeconfig.as_ref().map(|path| path.display().to_string());
 
         words([
@@ -346,11 +347,16 @@ impl UserClient {
 }
 
 /// The flags that have a value, for the shell, each after a space.
-pub(super) fn words<const N: usize>(flags: [(&str, Option<String>); N]) -> String {
-    flags
-        .into_iter()
-        .filter_map(|(flag, value)| Some(format!(" --{flag} {}", quoted(&value?))))
-        .collect()
+pub(super) fn words<const N: usize>(flags: [(&str, Option<String>); N]) -> CommandLine {
+    let mut all = CommandLine::default();
+
+    for (flag, value) in flags {
+        if let Some(value) = value {
+            all = command_line!("{} --{} {}", all, flag, value);
+        }
+    }
+
+    all
 }
 
 pub(super) fn parse(body: &[u8]) -> Result<Value, Failure> {

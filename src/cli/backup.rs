@@ -25,6 +25,7 @@ use kontiki_backup::schedule::{BackupSchedule, CONFIG_MAP, EVERY_MIN};
 
 use super::keys::ExportedKeys;
 use super::member::{ConnectionFlags, OutputFormat};
+use values::command_line;
 use writing::VolumeInclusionFlags;
 
 const CONFIG_MAPS: ResourceType = ResourceType::namespaced("", "v1", "configmaps", "ConfigMap");
@@ -375,10 +376,11 @@ impl BackupLocationArgs {
 
         let found = history::newest(&backups, None).cloned();
         let dir = self.dir.display();
+        let list = command_line!("kontiki backup list {}", self.dir);
 
         found.ok_or_else(|| {
             Failure::new(FailureCode::NotFound, format!("no such backup in {dir}"))
-                .fix(format!("see: kontiki backup list {dir}"))
+                .fix(format!("see: {list}"))
         })
     }
 

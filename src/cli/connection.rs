@@ -9,7 +9,6 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use clap::Args;
 use command::failure::{Failure, FailureCode};
-use command::shell::quoted;
 use kontiki_cluster::administration::{AdminAccess, read_key};
 use kontiki_cluster::config::own_url;
 use kontiki_cluster::kubeconfig::{COMMAND, KubeconfigClient, KubeconfigOverrides};
@@ -22,6 +21,8 @@ use kontiki_local::ExistingCluster;
 use kube::config::Kubeconfig;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
+use values::command_line;
+use values::shell::CommandLine;
 
 use super::api::{ApiFlags, UserClient};
 
@@ -234,15 +235,15 @@ impl ConnectionFlags {
             Failure::new(FailureCode::Usage, "cannot tell which cluster to change")
                 .why("this host is a server of one cluster, and the kubeconfig has the CA of another")
                 .fix(format!(
-                    "add --context {} for that of the kubeconfig, or --data-dir {} for that of this host",
-                    quoted(&context),
-                    quoted(&self.data_dir.display().to_string())
+                    "add {} for that of the kubeconfig, or {} for that of this host",
+                    command_line!("--context {}", context),
+                    command_line!("--data-dir {}", self.data_dir)
                 )),
         )
     }
 
     /// The flags with which a further command for operators finds the same cluster, each after a space.
-    pub(super) fn flags(&self) -> String {
+    pub(super) fn flags(&self) -> CommandLine {
         let is_dir_given = !self.find_cluster && self.local_name().is_none() && !self.api.is_given();
 
         let flags = [
@@ -261,11 +262,11 @@ impl ConnectionFlags {
             ),
         ];
 
-        self.api.flags() + &super::api::words(flags)
+        command_line!("{}{}", self.api.flags(), super::api::words(flags))
     }
 
     /// The same for kubectl and the commands that only know kubeconfigs.
-    pub(super) fn kubectl_flags(&self) -> String {
+    pub(super) fn kubectl_flags(&self) -> CommandLine {
         match self
             .location()
             .ok()

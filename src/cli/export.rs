@@ -7,11 +7,12 @@ use std::path::PathBuf;
 use api_objects::tree::{at, list_at, str_at};
 use clap::Subcommand;
 use command::failure::{Failure, FailureCode, FailureContext};
-use command::shell::quoted;
 use json_tree::{Value, json};
 use kontiki_migrate::etcd::client::EtcdFlags;
 use kontiki_migrate::etcd::encryption::EncryptionConfiguration;
 use kontiki_migrate::export::{self, ExportReport, manifests};
+use values::command_line;
+use values::shell::{CommandLine, quoted};
 
 use super::api::{ApiFlags, PreferredResource, UserClient};
 use super::member::OutputFormat;
@@ -80,10 +81,7 @@ impl ExportVerb {
                     .await
                 })?;
 
-                output.print(
-                    &json!(report),
-                    &described(&report, &quoted(&dir.display().to_string())),
-                )
+                output.print(&json!(report), &described(&report, &quoted(dir.display())))
             }
             Self::Manifests { namespace, api } => api.run(async |api| {
                 let text = documents(api, namespace.into_iter().collect::<BTreeSet<_>>()).await?;
@@ -97,7 +95,7 @@ impl ExportVerb {
     }
 }
 
-fn described(report: &ExportReport, dir: &str) -> String {
+fn described(report: &ExportReport, dir: &CommandLine) -> String {
     let ExportReport {
         objects,
         revision,
@@ -111,10 +109,12 @@ fn described(report: &ExportReport, dir: &str) -> String {
 
     let first = match endpoint {
         Some(url) => format!("use the etcd that has them: --etcd-servers={url}"),
-        None => format!(
-            "etcdutl snapshot restore {dir}/{} --data-dir /var/lib/etcd",
+        None => command_line!(
+            "etcdutl snapshot restore {}/{} --data-dir /var/lib/etcd",
+            dir,
             export::SNAPSHOT
-        ),
+        )
+        .into(),
     };
 
     format!(

@@ -5,7 +5,6 @@ use std::path::{Path, PathBuf};
 use clap::{ArgGroup, Args};
 use command::failure::{Failure, FailureCode};
 use command::progress::ProgressReporter;
-use command::shell::quoted;
 use json_tree::json;
 use kontiki_cluster::config::cluster::ClusterFlags;
 use kontiki_cluster::config::k3s::{self, K3sOptions};
@@ -14,6 +13,8 @@ use kontiki_migrate::etcd::encryption::EncryptionConfiguration;
 use kontiki_migrate::import::{
     self, ImportFinding, ImportReport, ImportRequest, ImportSeverity, ImportSource, SourcePki,
 };
+use values::command_line;
+use values::shell::{CommandLine, quoted};
 
 use super::member::OutputFormat;
 use super::table::{safe, table};
@@ -112,7 +113,7 @@ impl ImportArgs {
             return self.output.print(&json, &text);
         }
 
-        let flags: String = read
+        let flags: Vec<CommandLine> = read
             .report
             .server_flags
             .iter()
@@ -132,13 +133,15 @@ impl ImportArgs {
 
         step.done("wrote the store and read it back");
         json["revision"] = revision.into();
-        let dir = quoted(&self.data_dir.display().to_string());
+        let dir = quoted(self.data_dir.display());
+
+        let server = command_line!("kontiki server --no-agent --data-dir {}", dir);
+        let command = safe(CommandLine::of_words([server].into_iter().chain(flags)).as_str());
 
         text += &format!(
             "\n\nimported to {dir}/server at revision {revision}\n\
-             next: stop the old control plane, and start at its address: kontiki server --no-agent --data-dir {dir}{}\n\
-             undo: stop this server, and start the old control plane",
-            safe(&flags)
+             next: stop the old control plane, and start at its address: {command}\n\
+             undo: stop this server, and start the old control plane"
         );
 
         self.output.print(&json, &text)
@@ -194,12 +197,12 @@ impl ImportArgs {
     }
 }
 
-/// A flag with a space before it. Its value comes from the source.
-fn for_shell(flag: &str) -> String {
-    flag.split_once('=').map_or_else(
-        || format!(" {flag}"),
-        |(name, value)| format!(" {name}={}", quoted(value)),
-    )
+/// A flag whose value comes from the source.
+fn for_shell(flag: &str) -> CommandLine {
+    match flag.split_once('=') {
+        Some((name, value)) => command_line!("{}={}", name, value),
+        None => quoted(flag),
+    }
 }
 
 fn described(report: &ImportReport) -> String {

@@ -14,10 +14,10 @@ use command::failure::{Failure, FailureCode, FailureContext};
 use command::output::answer;
 use command::private_file::write_private;
 use command::process::run;
-use command::shell::quoted;
 use controller_runtime::{Client, ResourceType, failure};
 use json_tree::{Value, json};
 use kontiki_cluster::kubeconfig::COMMAND;
+use values::command_line;
 
 use super::api::ApiFlags;
 
@@ -136,16 +136,20 @@ impl KubeconfigCreateArgs {
             .map_or_else(|| answer(text.trim_end()), |file| write_private(file, &text))?;
 
         let Self { user, role, .. } = &self;
-        let binding = quoted(&self.binding());
+        let binding = self.binding();
         let until = issued.validity().map(|(_, until)| until).unwrap_or_default();
         eprintln!("{user} has the role {role}; the certificate is valid until {until}");
 
         for namespace in &self.namespace {
-            eprintln!("undo: kubectl delete rolebinding {binding} --namespace {namespace}");
+            eprintln!(
+                "undo: {}",
+                command_line!("kubectl delete rolebinding {} --namespace {}", binding, namespace)
+            );
         }
 
         if self.all_namespaces {
-            eprintln!("undo: kubectl delete clusterrolebinding {binding}");
+            let command = command_line!("kubectl delete clusterrolebinding {}", binding);
+            eprintln!("undo: {command}");
         }
 
         if ["//127.", "//localhost", "//[::1]"]

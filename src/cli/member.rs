@@ -9,6 +9,7 @@ use command::output::answer;
 use command::process::run;
 use kontiki_cluster::peers::members::ReplicationFault;
 use kontiki_cluster::peers::{ListedMember, MemberList, MemberRole, MembersClient};
+use values::command_line;
 
 pub(super) use super::connection::ConnectionFlags;
 
@@ -105,13 +106,11 @@ impl MemberVerb {
                     }
 
                     if coming.is_witness && !leaving.is_witness {
+                        let command = command_line!("kontiki member remove {}", leaving.id.to_string());
                         return Err(
                             Failure::new(FailureCode::Usage, "a witness cannot replace a server")
                                 .why("it serves no API and has no keys")
-                                .fix(format!(
-                                    "to have one server less: kontiki member remove {}",
-                                    leaving.id
-                                )),
+                                .fix(format!("to have one server less: {command}")),
                         );
                     }
 

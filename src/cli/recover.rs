@@ -15,6 +15,7 @@ use kontiki_cluster::peers::FOUNDER;
 use kontiki_cluster::{data_dir, witness};
 use raft_store::peers::grpc::PEER_NAME;
 use raft_store::{LogPosition, MemberId, MemberInfo, StoppedMember};
+use values::command_line;
 
 use super::keys::ExportedKeys;
 use super::server_dir::create_server_dir;
@@ -138,8 +139,15 @@ impl RecoverArgs {
         let dir = newer.data_dir().display();
 
         let fix = match newer.is_witness() {
-            true => format!("use the data of that witness: replace --compare {dir} with --witness {dir}"),
-            false => format!("recover that server instead: kontiki recover --data-dir {dir}"),
+            true => format!(
+                "use the data of that witness: replace {} with {}",
+                command_line!("--compare {}", newer.data_dir()),
+                command_line!("--witness {}", newer.data_dir())
+            ),
+            false => format!(
+                "recover that server instead: {}",
+                command_line!("kontiki recover --data-dir {}", newer.data_dir())
+            ),
         };
 
         Err(
@@ -157,12 +165,12 @@ impl RecoverArgs {
         let dir = self.data_dir.join(SERVER);
 
         if dir.exists() {
+            let command = command_line!("mv {0} {0}.old", dir);
             return Err(
                 Failure::new(FailureCode::Conflict, format!("{} exists", dir.display()))
                     .why("with --keys, the command creates a server, and never replaces one")
                     .fix(format!(
-                        "omit --keys to use that server, or move it away: mv {0} {0}.old",
-                        dir.display()
+                        "omit --keys to use that server, or move it away: {command}"
                     )),
             );
         }
@@ -243,14 +251,19 @@ impl RecoverArgs {
 
         let host = address.rsplit_once(':').map_or("THIS_HOST", |(host, _)| host);
         let dir = self.data_dir.display();
+        let start = command_line!("kontiki server --data-dir {}", self.data_dir);
+        let join = command_line!(
+            "kontiki server --join {} --token-file TOKEN",
+            format!("https://{host}:6443")
+        );
 
         answer(&format!(
             "server {id} is the only member of a new cluster, at revision {revision}\n\
              next:\n  \
-             start it, with its usual flags:     kontiki server --data-dir {dir}\n  \
+             start it, with its usual flags:     {start}\n  \
              on each other host, remove the old data and join:\n                                      \
              rm -r /var/lib/kontiki/server\n                                      \
-             kontiki server --join https://{host}:6443 --token-file TOKEN   # a copy of {dir}/server/join-token{of_witness}"
+             {join}   # a copy of {dir}/server/join-token{of_witness}"
         ))
     }
 }

@@ -10,7 +10,6 @@ use clap::{ArgGroup, Args};
 use command::failure::{Failure, FailureCode};
 use command::process::run;
 use command::progress::ProgressReporter;
-use command::shell::quoted;
 use jiff::SignedDuration;
 use json_tree::json;
 use kontiki_backup::folder::LoadedState;
@@ -31,6 +30,7 @@ use super::rehearsal::{BackupState, CopyVolumesFlag, listed};
 use super::server_dir::create_server_dir;
 use super::{parts, volume};
 use report::report;
+use values::command_line;
 
 /// The default of `--wait-for-nodes`.
 const NODE_WAIT: SignedDuration = SignedDuration::from_mins(2);
@@ -142,18 +142,20 @@ impl RestoreArgs {
             let object = self
                 .object
                 .as_ref()
-                .map(|(resource, name)| format!(" {}", quoted(&format!("{resource}/{name}"))));
+                .map(|(resource, name)| command_line!(" {}/{}", resource, name));
+            let volumes = has_replaced_data.then(|| command_line!(" --volumes"));
 
-            let command = format!(
-                "kontiki restore{} -n {}{} --at rev:{revision}{}",
-                if has_replaced_data { " --volumes" } else { "" },
-                quoted(self.namespace()),
+            let command = command_line!(
+                "kontiki restore{} -n {}{} --at rev:{}{}",
+                volumes.unwrap_or_default(),
+                self.namespace(),
                 object.unwrap_or_default(),
+                revision,
                 self.connection.flags()
             );
 
             text += &format!("\nundo: {command}");
-            json["undo"] = command.into();
+            json["undo"] = command.as_str().into();
         }
 
         (json, text)
@@ -258,10 +260,8 @@ impl RestoreArgs {
             let fix = match self.copy {
                 true => "restore the copy on another host, or use `kontiki local create --from`".to_owned(),
                 false => {
-                    format!(
-                        "stop all servers of the cluster, and move it away: mv {0} {0}.old",
-                        dir.display()
-                    )
+                    let command = command_line!("mv {0} {0}.old", dir);
+                    format!("stop all servers of the cluster, and move it away: {command}")
                 }
             };
 

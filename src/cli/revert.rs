@@ -2,10 +2,10 @@
 
 use clap::Args;
 use command::failure::{Failure, FailureCode};
-use command::shell::quoted;
 use json_tree::json;
 use kontiki_backup::moment::RestoreTarget;
 use netproxy::views::items;
+use values::command_line;
 
 use super::api::{ApiFlags, ObjectArgs, words};
 use super::history::difference;
@@ -39,18 +39,32 @@ impl RevertArgs {
             let object = self.object.find_one(api).await?;
             let resource = object.resource.qualified();
             let to = self.to.to_string();
-            let name = quoted(&format!("{resource}/{}", object.name));
+            let name = command_line!("{}/{}", resource, object.name);
             let namespace = Some(object.namespace.clone()).filter(|namespace| !namespace.is_empty());
-            let arguments = format!("{name}{}{}", words([("namespace", namespace)]), self.api.flags());
+            let arguments = command_line!(
+                "{}{}{}",
+                name,
+                words([("namespace", namespace)]),
+                self.api.flags()
+            );
             let is_missing = |failure: &Failure| failure.code() == FailureCode::NotFound as u8;
 
-            api.get(&object.path(), &[]).await.map_err(|failure| match is_missing(&failure) {
-                true => failure.fix(format!("if it was deleted: kontiki undelete {arguments} --at {to}")),
-                false => failure,
-            })?;
+            api.get(&object.path(), &[])
+                .await
+                .map_err(|failure| match is_missing(&failure) {
+                    true => failure.fix(format!(
+                        "if it was deleted: {}",
+                        command_line!("kontiki undelete {} --at {}", arguments, to)
+                    )),
+                    false => failure,
+                })?;
 
             // A server that has the endpoint refuses the method instead.
-            if api.get("/kontiki/v1/revert", &[]).await.is_err_and(|failure| is_missing(&failure)) {
+            if api
+                .get("/kontiki/v1/revert", &[])
+                .await
+                .is_err_and(|failure| is_missing(&failure))
+            {
                 let what = format!("{} cannot revert objects", api.server());
                 return Err(Failure::new(FailureCode::Skew, what).fix("upgrade the server"));
             }
@@ -68,17 +82,25 @@ impl RevertArgs {
             ];
 
             let report = api.post("/kontiki/v1/revert", &query, &json!({})).await?;
-            let [from, to] = ["from", "to"].map(|side| &report[side]["revision"]);
+            let [from, to] = ["from", "to"].map(|side| report[side]["revision"].to_string());
             let mut lines = vec![difference(&report)];
-            lines.extend(items(&report["warnings"]).iter().map(|warning| format!("! {}", cell(warning))));
+            lines.extend(
+                items(&report["warnings"])
+                    .iter()
+                    .map(|warning| format!("! {}", cell(warning))),
+            );
             lines.extend(parts::in_report(&report));
 
             lines.push(if report["items"][0]["result"] == "unchanged" {
                 format!("{name} unchanged")
             } else if self.dry_run {
-                format!("nothing was changed; to revert: kontiki revert {arguments} --from rev:{from} --to rev:{to}")
+                format!(
+                    "nothing was changed; to revert: {}",
+                    command_line!("kontiki revert {} --from rev:{} --to rev:{}", arguments, from, to)
+                )
             } else {
-                format!("{name} reverted\nundo: kontiki revert {arguments} --to rev:{from}")
+                let command = command_line!("kontiki revert {} --to rev:{}", arguments, from);
+                format!("{name} reverted\nundo: {command}")
             });
 
             self.output.print(&report, &lines.join("\n"))

@@ -7,6 +7,7 @@ use command::process::run;
 use json_tree::json;
 use kontiki_cluster::keys::rotation::KeyRequest;
 use kontiki_cluster::keys::signing::{RotationAction, RotationStatus, RotationSubject};
+use values::shell::CommandLine;
 
 use super::member::{ConnectionFlags, OutputFormat};
 use super::table::{safe, table};
@@ -67,7 +68,12 @@ impl RotateArgs {
     }
 }
 
-fn text(subject: RotationSubject, action: RotationAction, rotation: &RotationStatus, flags: &str) -> String {
+fn text(
+    subject: RotationSubject,
+    action: RotationAction,
+    rotation: &RotationStatus,
+    flags: &CommandLine,
+) -> String {
     let noun = subject.noun();
     let command = format!("{}{flags}", subject.command());
 

@@ -17,6 +17,7 @@ use kontiki_host::data_disk::DataDisk;
 use kontiki_host::own_runtime;
 use kontiki_host::role::ServiceRole;
 use netproxy::{ProxyMode, VirtualIp};
+use values::command_line;
 
 use super::access::AccessFlags;
 use super::audit::AuditFlags;
@@ -193,7 +194,7 @@ impl ServerArgs {
             }
 
             let stopped = signals()?;
-            answer(&format!("export KUBECONFIG={}", self.kubeconfig.display()))?;
+            answer(command_line!("export KUBECONFIG={}", self.kubeconfig).as_str())?;
             server.log_node();
             server.until(watch.until(stopped)).await
         })?;

@@ -12,6 +12,7 @@ use command::progress::ProgressReporter;
 use jiff::SignedDuration;
 use kontiki_cluster::tokens::{InvitedRole, ListedToken};
 use kontiki_host::role::ServiceRole;
+use values::command_line;
 
 use super::member::{ConnectionFlags, OutputFormat};
 
@@ -103,9 +104,13 @@ impl TokenVerb {
                         .await?
                         .unwrap_or_else(|| "https://HOST:6443".to_owned());
 
-                    step.done(&format!(
-                        "on the new host: sudo kontiki install {role} --join {server} --token {token}"
-                    ));
+                    let command = command_line!(
+                        "sudo kontiki install {} --join {} --token {}",
+                        role.to_string(),
+                        server,
+                        token
+                    );
+                    step.done(&format!("on the new host: {command}"));
 
                     if let (ServiceRole::Agent, Some(external)) =
                         (role, tokens.external_server(&server).await)

@@ -44,6 +44,7 @@ use std::fmt;
 use jiff::Timestamp;
 use json_tree::Value;
 use mvcc::Key;
+use values::command_line;
 
 pub use claims::is_claim_of;
 pub use clusters::{imported, revived};
@@ -254,7 +255,8 @@ impl RestorationPlanner<'_> {
     fn then_again(&self, step: &str, key: &Key) -> String {
         match self.request.mode {
             RestoreMode::Undelete if !self.is_named(key) => {
-                format!("{step}; then run: kontiki undelete {}", state::arguments(key))
+                let command = command_line!("kontiki undelete {}", state::arguments(key));
+                format!("{step}; then run: {command}")
             }
             _ => format!("{step}; then repeat the command"),
         }
@@ -268,13 +270,18 @@ impl RestorationPlanner<'_> {
         match mode {
             RestoreMode::Restore if then.has(key) && !self.request.keys.contains(key) => {
                 format!(
-                    "restore it with: kontiki restore {arguments} --at rev:{}",
-                    then.view.revision()
+                    "restore it with: {}",
+                    command_line!(
+                        "kontiki restore {} --at rev:{}",
+                        arguments,
+                        then.view.revision().0
+                    )
                 )
             }
             RestoreMode::Restore | RestoreMode::Import => "create it".to_owned(),
             RestoreMode::Undelete | RestoreMode::Revert => {
-                format!("create it, or run: kontiki undelete {arguments}")
+                let command = command_line!("kontiki undelete {}", arguments);
+                format!("create it, or run: {command}")
             }
         }
     }

@@ -5,6 +5,7 @@ use api_objects::tree::str_at;
 use api_objects::{images, rehearsal, volume_backups};
 use json_tree::Value;
 use mvcc::Key;
+use values::command_line;
 
 use crate::state::{CONFIG_MAPS, LEASES, SECRETS};
 use crate::{ObjectDecision, ObjectDraft, RestorationObstacle, RestorationPlanner, RestoreMode};
@@ -143,10 +144,13 @@ impl RestorationPlanner<'_> {
             let release = label("name");
             let revision = label("version");
 
-            let text = format!(
-                "is deleted, so Helm forgets revision {revision} of the release {release}; to read it, run: kontiki get {} --at rev:{} -o yaml",
+            let command = command_line!(
+                "kontiki get {} --at rev:{} -o yaml",
                 crate::state::arguments(key),
-                self.request.now.view.revision()
+                self.request.now.view.revision().0
+            );
+            let text = format!(
+                "is deleted, so Helm forgets revision {revision} of the release {release}; to read it, run: {command}"
             );
 
             self.warn(key, text);

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use api_objects::tree::{bool_at, int_at, list_at, same_at, str_at};
 use json_tree::Value;
 use mvcc::Key;
+use values::command_line;
 
 use crate::dependencies::containers;
 use crate::permissions::listed;
@@ -27,7 +28,7 @@ impl RestorationPlanner<'_> {
 
         if &*key.resource == DEPLOYMENTS {
             if bool_at(&object, "spec.paused") == Some(true) && self.changes_template(key, &object) {
-                let step = format!("kubectl rollout resume {}", arguments(key));
+                let step = command_line!("kubectl rollout resume {}", arguments(key));
 
                 self.warn(
                     key,
@@ -46,7 +47,7 @@ impl RestorationPlanner<'_> {
             };
 
             if (self.request.may_list)(PODS, &key.namespace) {
-                let step = format!("kubectl delete pod -n {} {}", key.namespace, pod_key.name);
+                let step = command_line!("kubectl delete pod -n {} {}", *key.namespace, *pod_key.name);
 
                 self.warn(
                     &pod_key,

@@ -4,6 +4,7 @@ use api_objects::tree::{at, bool_at, carry_over, int_at, list_at, remove, same_a
 use jiff::{SignedDuration, Timestamp};
 use json_tree::{Value, json};
 use mvcc::Key;
+use values::command_line;
 
 use crate::state::{CRON_JOBS, JOBS, NODES, PODS, arguments, is_chosen};
 use crate::{ObjectDraft, RestorationObstacle, RestorationPlanner, RestorationRequest, RestoreMode};
@@ -108,7 +109,7 @@ impl RestorationPlanner<'_> {
         } else if self.request.mode == RestoreMode::Undelete {
             self.warn(key, "runs again");
         } else if !has_finished(earlier) {
-            let step = format!("kubectl delete {}", arguments(key));
+            let step = command_line!("kubectl delete {}", arguments(key));
 
             self.warn(
                 key,

@@ -3,6 +3,8 @@
 use api_objects::tree::{at, at_mut, list_at, remove};
 use json_tree::Value;
 use mvcc::{Key, StoredObject, View};
+use values::command_line;
+use values::shell::CommandLine;
 
 pub(crate) const ACCOUNTS: &str = "serviceaccounts";
 pub(crate) const CLAIMS: &str = "persistentvolumeclaims";
@@ -78,10 +80,10 @@ pub fn shown(key: &Key) -> String {
 }
 
 /// An object as the arguments of a command name it.
-pub(crate) fn arguments(key: &Key) -> String {
+pub(crate) fn arguments(key: &Key) -> CommandLine {
     match &*key.namespace {
-        "" => shown(key),
-        namespace => format!("-n {namespace} {}", shown(key)),
+        "" => command_line!("{}", shown(key)),
+        namespace => command_line!("-n {} {}", namespace, shown(key)),
     }
 }
 

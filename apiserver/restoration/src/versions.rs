@@ -9,6 +9,7 @@ use json_tree::{Value, json};
 use kinds::Strategy as _;
 use kinds::apiextensions::{CustomDefinition, CustomStrategy, DefinitionLoader};
 use mvcc::Key;
+use values::command_line;
 
 use crate::lookups::PresentDefinition;
 use crate::state::{DEFINITIONS, arguments, shown};
@@ -142,8 +143,9 @@ impl RestorationPlanner<'_> {
         match self.request.mode {
             RestoreMode::Import => "give the definition that version again on the source".to_owned(),
             _ => format!(
-                "create it from your own manifest, or bring it back in a copy of the cluster (kontiki dev --from) and read it there: kubectl get {}",
-                arguments(key)
+                "create it from your own manifest, or bring it back in a copy of the cluster (kontiki dev --from) \
+                 and read it there: {}",
+                command_line!("kubectl get {}", arguments(key))
             ),
         }
     }

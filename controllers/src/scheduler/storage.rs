@@ -19,6 +19,7 @@ use api_objects::tree::{at, list_at, str_at, strings_at};
 use api_objects::unschedulable::VOLUME_AFFINITY;
 use controller_runtime::{LabelSelector, ObjectKey, ObjectView as _};
 use json_tree::Value;
+use values::command_line;
 use values::quantity;
 
 use super::node_state::NodeState;
@@ -657,8 +658,9 @@ impl<'a> PodVolumeClaims<'a> {
             {
                 let claim = claim(volume);
 
+                let command = command_line!("kontiki volume move --from-node {}", name);
                 return Some(format!(
-                    "The volume of the claim {claim} is on the cordoned node {name}; uncordon it, or run: kontiki volume move --from-node {name}"
+                    "The volume of the claim {claim} is on the cordoned node {name}; uncordon it, or run: {command}"
                 ));
             }
 

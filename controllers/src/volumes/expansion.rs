@@ -10,6 +10,7 @@ use api_objects::directories::{annotation, hostname};
 use api_objects::tree::{list_at, set, str_at};
 use jiff::Timestamp;
 use json_tree::{Value, json};
+use values::command_line;
 use values::quantity;
 
 const PENDING: &str = "FileSystemResizePending";
@@ -91,10 +92,13 @@ fn shortage(claim: &Value, volume: &Value, node: Option<&Value>, taken: u64) -> 
         Some(None) => format!("the node {host} does not report its space for volumes; upgrade its agent"),
         Some(Some(space)) if space.free(taken) >= bytes(claim, REQUESTED) => return None,
         Some(Some(space)) => format!(
-            "the node {host} has room for {}; request less, free space there, or run: kontiki volume move {} -n {}",
+            "the node {host} has room for {}; request less, free space there, or run: {}",
             datasets::quantity(space.free(taken)),
-            str_at(claim, "metadata.name"),
-            str_at(claim, "metadata.namespace"),
+            command_line!(
+                "kontiki volume move {} -n {}",
+                str_at(claim, "metadata.name"),
+                str_at(claim, "metadata.namespace")
+            )
         ),
     };
 

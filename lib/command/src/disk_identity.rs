@@ -14,9 +14,10 @@ use std::time::SystemTime;
 
 use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags};
 use serde::{Deserialize, Serialize};
+use values::command_line;
 
 use crate::failure::{Failure, FailureCode, FailureContext as _};
-use crate::shell::quoted;
+
 use crate::{machine, private_file};
 
 /// The file with which a user says that the directory is to be used as it is. It is removed when that has been recorded.
@@ -87,10 +88,10 @@ impl GuardedDirectory {
             ),
         };
 
-        let anew = format!(
+        let anew = command_line!(
             "mkdir -p {} && touch {}",
-            quoted(&directory.to_string()),
-            quoted(&self.directory.join(CONSENT).to_string_lossy())
+            self.directory,
+            self.directory.join(CONSENT)
         );
 
         Err(Failure::new(

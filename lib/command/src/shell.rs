@@ -1,4 +1,4 @@
-//! Runs the operating system's tools (`ip`, `mount`, `systemctl`), reports their errors, and quotes words for a shell.
+//! Runs the operating system's tools (`ip`, `mount`, `systemctl`), and reports their errors.
 
 use std::io::Write as _;
 use std::process::{Command, Stdio};
@@ -84,30 +84,4 @@ pub fn find(program: &str) -> Option<std::path::PathBuf> {
         .split(':')
         .map(|dir| std::path::Path::new(dir).join(program))
         .find(|file| file.is_file())
-}
-
-/// Quotes a word for a command line that a user may copy into a shell.
-pub fn quoted(word: &str) -> String {
-    let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/._-+:@%,".contains(&byte);
-
-    if word.bytes().all(plain) {
-        word.to_owned()
-    } else {
-        format!("'{}'", word.replace('\'', r"'\''"))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn words_are_quoted_for_the_shell() {
-        assert_eq!(
-            quoted("/home/ann/.local/share/kontiki"),
-            "/home/ann/.local/share/kontiki"
-        );
-
-        assert_eq!(quoted("/home/ann lee/a'b"), r"'/home/ann lee/a'\''b'");
-    }
 }

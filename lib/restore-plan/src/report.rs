@@ -3,6 +3,7 @@
 use api_objects::images::PushedImageRecord;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
+use values::command_line;
 
 use crate::images::{BlobLocation, ImageChoice, ImageObstacle};
 use crate::objects::{ObjectSource, ObjectsAtRevision};
@@ -80,9 +81,19 @@ impl DataChoice {
             return None;
         };
 
-        (*changed > at).then(|| format!(
-            "has the data of its deletion, which may have changed as late as {changed:.0}; an administrator gets earlier data with: kontiki restore --volumes -n {namespace} pvc/{claim} --at {at}"
-        ))
+        let command = command_line!(
+            "kontiki restore --volumes -n {} pvc/{} --at {}",
+            namespace,
+            claim,
+            at.to_string()
+        );
+
+        (*changed > at).then(|| {
+            format!(
+                "has the data of its deletion, which may have changed as late as {changed:.0}; an administrator gets \
+                 earlier data with: {command}"
+            )
+        })
     }
 }
 
@@ -124,7 +135,7 @@ impl ImageChoice {
         };
 
         let name = &self.name;
-        let restore = format!("kontiki restore -n {namespace} --at rev:{revision}");
+        let restore = command_line!("kontiki restore -n {} --at rev:{}", namespace, revision);
 
         Some(match (self.obstacle, &self.record) {
             (Some(ImageObstacle::Command), None) => format!(

@@ -6,6 +6,7 @@
 use std::fmt;
 
 use api_objects::kept::{DatasetLineage, FormerDataset};
+use values::command_line;
 
 use crate::RestorePoint;
 use crate::volumes::{CurrentVolume, DataChoice, VolumeStates};
@@ -174,10 +175,13 @@ impl UndoRefusal {
             UndoObstacle::Changed | UndoObstacle::Forgotten | UndoObstacle::Reassigned => "",
         };
 
-        format!(
-            "{first}to accept earlier data, such as a backup, run: kontiki restore --volumes -n {namespace} pvc/{} --at {at}",
-            self.claim
-        )
+        let command = command_line!(
+            "kontiki restore --volumes -n {} pvc/{} --at {}",
+            namespace,
+            self.claim,
+            at
+        );
+        format!("{first}to accept earlier data, such as a backup, run: {command}")
     }
 }
 

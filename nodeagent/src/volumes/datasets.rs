@@ -31,6 +31,7 @@ use futures::FutureExt as _;
 use jiff::Timestamp;
 use json_tree::Value;
 use k8s_openapi::api::core::v1::Pod;
+use values::command_line;
 use values::mountinfo;
 
 pub use self::directory::OpenDataset;
@@ -680,14 +681,18 @@ fn missing(place: &Dataset, volume: &Value) -> DatasetError {
     let namespace = str_at(volume, "spec.claimRef.namespace");
     let claim = str_at(volume, "spec.claimRef.name");
 
-    let mut advice =
-        format!("restore it with `kontiki restore --volumes --at TIME pvc/{claim} -n {namespace}`");
+    let mut advice = format!(
+        "restore it with `{}`",
+        command_line!(
+            "kontiki restore --volumes --at TIME pvc/{} -n {}",
+            claim,
+            namespace
+        )
+    );
 
     if place.dataset_id.as_deref() == Some(FIRST) {
-        advice += &format!(
-            ", or start with an empty one: kubectl annotate pv {} {USED}-",
-            place.volume
-        );
+        let command = command_line!("kubectl annotate pv {} {}-", place.volume.as_str(), USED);
+        advice += &format!(", or start with an empty one: {command}");
     }
 
     DatasetError::Missing {

@@ -12,6 +12,7 @@ use command::failure::{Failure, FailureCode};
 use jiff::Timestamp;
 use raft_store::Revision;
 use restore_plan::NamedBackup;
+use values::command_line;
 
 use crate::archive::StoredArchive;
 use crate::folder::{self, ArchivePosition, Backup, LoadedState, ReplayedState};
@@ -161,11 +162,12 @@ impl BackupReader {
         }
 
         let Some((backup, position)) = history::find(&backups, member, at, read)? else {
+            let command = command_line!("kontiki backup list {}", dir);
             return Err(Failure::new(
                 FailureCode::NotFound,
                 format!("no backup of this cluster in {} has that state", from.display()),
             )
-            .fix(format!("see what they cover: kontiki backup list {shown}")));
+            .fix(format!("see what they cover: {command}")));
         };
 
         Ok(LocatedState {

@@ -14,6 +14,7 @@ use std::path::Path;
 use command::failure::{Failure, FailureCode};
 use nix::unistd::{AccessFlags, access};
 use raft_store::{FREE_BYTES_MIN, MountedFileSystem, OpenError};
+use values::command_line;
 
 /// The file with the keys that encrypt objects at rest.
 pub(crate) const ENCRYPTION_KEY: &str = "encryption.key";
@@ -185,11 +186,13 @@ fn by_number(dir: &Path, error: &io::Error) -> Option<Failure> {
 
 fn no_space(dir: &Path) -> Failure {
     let volume = MountedFileSystem::of(dir);
-    let mount = volume.mount.display();
+    let list = command_line!("du -xhd2 {} | sort -h | tail", volume.mount);
 
-    Failure::new(FailureCode::Other, format!("no space left on {volume}")).why(need(dir)).fix(format!(
-        "delete files that are not needed; this lists the largest directories: du -xhd2 {mount} | sort -h | tail"
-    ))
+    Failure::new(FailureCode::Other, format!("no space left on {volume}"))
+        .why(need(dir))
+        .fix(format!(
+            "delete files that are not needed; this lists the largest directories: {list}"
+        ))
 }
 
 fn need(dir: &Path) -> String {

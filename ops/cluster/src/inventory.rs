@@ -12,6 +12,7 @@ use access::tokens::ServiceAccountSigner;
 use command::failure::{Failure, FailureCode};
 use raft_store::{DamagedStoreFile, MemberId, StoppedMember, Store};
 use serde::{Deserialize, Serialize};
+use values::command_line;
 
 use crate::config::cluster::{self, ClusterSettings};
 use crate::data_dir::required::{RequiredFiles, UnusableFile, unusable};
@@ -200,22 +201,22 @@ impl CheckedDataDir {
 
     fn damaged_store(&self, damage: &DamagedStoreFile) -> Failure {
         let history = self.dir.join("history");
-        let dir = self.dir.display();
 
         let otherwise = if damage.path.starts_with(&history) {
-            format!(
-                "or discard the earlier versions of objects that this server has: rm -r {}",
-                history.display()
-            )
+            let command = command_line!("rm -r {}", history);
+            format!("or discard the earlier versions of objects that this server has: {command}")
         } else {
             let member = match self.member().or_else(|| read_member(&self.dir)) {
                 Some(id) => id.to_string(),
                 None => "ID".to_owned(),
             };
 
+            let move_away = command_line!("mv {0} {0}.damaged", self.dir);
+            let remove = command_line!("kontiki member remove {}", member);
+
             format!(
-                "or move the data away: mv {dir} {dir}.damaged\n\
-                 then, for one of several servers: `kontiki member remove {member}` on another one, and start this one with --join\n\
+                "or move the data away: {move_away}\n\
+                 then, for one of several servers: `{remove}` on another one, and start this one with --join\n\
                  for the only server: kontiki restore --cluster"
             )
         };

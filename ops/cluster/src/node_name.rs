@@ -6,6 +6,7 @@ use command::failure::{Failure, FailureCode};
 use controller_runtime::ResourceType;
 use k8s::k8s_openapi::api::core::v1::Node;
 use raft_store::Store;
+use values::command_line;
 
 use crate::node::is_ready;
 
@@ -51,7 +52,8 @@ pub fn check_renamed(store: &Store, before: &str, (name, address): (&str, IpAddr
         name,
         before,
         fix = format!(
-            "to keep the node, start with --name {before}; otherwise run `kubectl delete node {before}` and restart the host"
+            "to keep the node, start with --name {before}; otherwise run `{}` and restart the host",
+            command_line!("kubectl delete node {}", before)
         ),
         "this server registers a node with another name; the pods and local volumes of the earlier one do not move to it"
     );
@@ -77,11 +79,15 @@ fn conflict(known: Node, name: &str, own: IpAddr) -> Option<Failure> {
         return None;
     }
 
-    let failure = Failure::new(FailureCode::Conflict, format!("the cluster already has a node {name}"))
-        .why(format!("the node is Ready and has the address {address}"))
-        .fix(format!(
-            "choose another name with --name\nif it was this machine: kubectl delete node {name}, then start again"
-        ));
+    let command = command_line!("kubectl delete node {}", name);
+    let failure = Failure::new(
+        FailureCode::Conflict,
+        format!("the cluster already has a node {name}"),
+    )
+    .why(format!("the node is Ready and has the address {address}"))
+    .fix(format!(
+        "choose another name with --name\nif it was this machine: {command}, then start again"
+    ));
 
     Some(failure)
 }

@@ -45,6 +45,7 @@ use links::PeerLinks;
 pub use members::{ListedMember, MemberList, MemberRole, MembersClient};
 pub use pages::StatusPage;
 pub use restore::RestoreCallError;
+use values::command_line;
 
 /// The file that contains this server's number.
 pub(crate) const MEMBER: &str = "member";
@@ -347,7 +348,7 @@ impl ClusterPeers {
     /// What to do after the cluster has refused this server. `known` are its members.
     fn advice(&self, known: &[Member]) -> String {
         let address = self.config.address.to_string();
-        let clean = format!("rm -r {}", self.dir.display());
+        let clean = command_line!("rm -r {}", self.dir);
         let noun = self.noun();
 
         let predecessor = known
@@ -356,8 +357,9 @@ impl ClusterPeers {
 
         match predecessor {
             Some(Member { id, .. }) => format!(
-                "if this host was {noun} {id} and has lost its data, run `kontiki member remove {id}` on another server, and \
-                 start this one again\notherwise choose another --advertise-address or --peer-port"
+                "if this host was {noun} {id} and has lost its data, run `{}` on another server, and start this one again\n\
+                 otherwise choose another --advertise-address or --peer-port",
+                command_line!("kontiki member remove {}", id)
             ),
             None => format!(
                 "compare the address and the version of this {noun} with `kontiki member list` on another one; to join as a \
@@ -406,13 +408,11 @@ impl ClusterPeers {
     }
 
     fn removed(&self) -> Failure {
+        let clean = command_line!("rm -r {}", self.dir);
+
         Failure::new(FailureCode::Conflict, format!("{} {} was removed from the cluster", self.noun(), self.member))
             .why("`kontiki member remove` or `member replace` has removed it, so it has no vote and receives no data")
-            .fix(format!(
-                "to add it as a new {}, delete its data and join again: rm -r {}",
-                self.noun(),
-                self.dir.display()
-            ))
+            .fix(format!("to add it as a new {}, delete its data and join again: {clean}", self.noun()))
     }
 
     async fn ask(&self, member: &Member) -> AdmissionResult {

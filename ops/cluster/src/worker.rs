@@ -36,6 +36,7 @@ use authorities::TrustedAuthorities;
 use certificates::{NodeCertificate, NodeCertificateKind};
 use files::SERVERS;
 use tunnel::NodeTunnel;
+use values::command_line;
 
 pub(crate) use certificates::renewal as certificate_renewal;
 pub use join::JoinTarget;
@@ -227,10 +228,11 @@ impl WorkerReadiness {
             return Ok(name);
         };
 
+        let command = command_line!("kubectl describe node {}", name);
         Err(
             Failure::new(FailureCode::Other, format!("node {name} is not Ready"))
                 .why(message)
-                .fix(format!("see its conditions: kubectl describe node {name}")),
+                .fix(format!("see its conditions: {command}")),
         )
     }
 }

@@ -14,6 +14,7 @@ use axum::body::{Body, Bytes};
 use http::StatusCode;
 use nodeagent::ImageName;
 use raft_store::Feature;
+use values::command_line;
 
 use crate::agents::NodeImageClient;
 use crate::cluster::{ClusterAccess, RevisionObjects};
@@ -384,10 +385,10 @@ impl<'a> AuthorizedPush<'a> {
             "of the namespace"
         };
 
+        let command = command_line!("kontiki config set {}=SIZE", SIZE.0);
         let why = format!(
-            "the pushed images {owner} would have {bytes} bytes, and may have {bytes_max}; remove some with `kontiki image \
-             remove`, or raise the limit with `kontiki config set {}=SIZE`",
-            SIZE.0
+            "the pushed images {owner} would have {bytes} bytes, and may have {bytes_max}; remove some with \
+             `kontiki image remove`, or raise the limit with `{command}`"
         );
 
         Err(EndpointError::new(StatusCode::INSUFFICIENT_STORAGE, why))

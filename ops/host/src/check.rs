@@ -16,6 +16,7 @@ use command::failure::{Failure, FailureCode, FailureContext};
 use command::process::run;
 use kontiki_cluster::clock;
 use kontiki_cluster::node::{AGENT_PORT, DNS_PORT};
+use values::command_line;
 
 pub(crate) use kernel::{MODULES_FILE, SYSCTL_FILE};
 pub use ports::user_of;
@@ -158,7 +159,8 @@ pub fn refusal(findings: &[HostFinding], role: ServiceRole) -> Option<Failure> {
 
     let fix = match can_repair {
         true => format!(
-            "follow the fixes above; `kontiki check {role} --fix` applies those of modules and sysctls"
+            "follow the fixes above; `{}` applies those of modules and sysctls",
+            command_line!("kontiki check {} --fix", role.to_string())
         ),
         false => "follow the fixes above".to_owned(),
     };

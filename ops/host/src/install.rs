@@ -21,6 +21,7 @@ use command::shell;
 use kontiki_cluster::config::files::HostSettings;
 use kontiki_cluster::peers::MembersClient;
 use kontiki_cluster::{witness, worker};
+use values::command_line;
 
 use crate::check::IntendedUse;
 use crate::data_disk::{self, DROP_IN};
@@ -264,7 +265,7 @@ pub fn start(role: ServiceRole, progress: &ProgressReporter) -> Result<String, F
 
                 // Written last.
                 std::fs::metadata(&kubeconfig).step("the API is not ready")?;
-                Ok(format!("export KUBECONFIG={}", kubeconfig.display()))
+                Ok(command_line!("export KUBECONFIG={}", kubeconfig).into())
             })
         }
         ServiceRole::Witness => wait("the witness does not get a vote", || {
@@ -371,7 +372,8 @@ fn refuse_other(text: &str, role: ServiceRole, force: bool) -> Result<(), Failur
         )
         .why(format!("{CONFIG} differs from the given flags"))
         .fix(format!(
-            "edit the file and run `kontiki install {role}` without flags, or replace it with --force"
+            "edit the file and run `{}` without flags, or replace it with --force",
+            command_line!("kontiki install {}", role.to_string())
         ))),
         Err(error) if error.kind() != ErrorKind::NotFound => {
             Err(error).step(&format!("cannot read {CONFIG}"))

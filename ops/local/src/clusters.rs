@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use command::failure::{Failure, FailureCode};
 use command::output::answer;
-use command::shell::quoted;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use values::command_line;
+use values::shell::CommandLine;
 
 use crate::layout::{ClusterLayout, HostLayout};
 use crate::{caller, exiting, processes};
@@ -121,7 +122,7 @@ pub(crate) fn running(host: &HostLayout) -> Option<i32> {
         // The process of an only server may be of an older version, which did not name the host.
         .or_else(|| {
             let pid = running_process(&host.pid_file(), &["host", &host.cluster().name])?;
-            (!command_line(pid)?.contains(&"--host".to_owned())).then_some(pid)
+            (!arguments_of(pid)?.contains(&"--host".to_owned())).then_some(pid)
         })
 }
 
@@ -129,7 +130,7 @@ pub(crate) fn running(host: &HostLayout) -> Option<i32> {
 /// because another process may have got the same id since.
 pub(crate) fn running_process(pid_file: &Path, words: &[&str]) -> Option<i32> {
     let pid: i32 = std::fs::read_to_string(pid_file).ok()?.trim().parse().ok()?;
-    let command = command_line(pid)?;
+    let command = arguments_of(pid)?;
 
     words
         .iter()
@@ -137,7 +138,7 @@ pub(crate) fn running_process(pid_file: &Path, words: &[&str]) -> Option<i32> {
         .then_some(pid)
 }
 
-fn command_line(pid: i32) -> Option<Vec<String>> {
+fn arguments_of(pid: i32) -> Option<Vec<String>> {
     let command = std::fs::read(processes::file(pid, "cmdline")).ok()?;
 
     if command.is_empty() {
@@ -154,10 +155,7 @@ fn command_line(pid: i32) -> Option<Vec<String>> {
 
 /// Prints how to use a running cluster.
 pub fn usage(cluster: &ClusterLayout) -> Result<(), Failure> {
-    answer(&format!(
-        "export KUBECONFIG={}",
-        quoted(&cluster.kubeconfig().to_string_lossy())
-    ))
+    answer(command_line!("export KUBECONFIG={}", cluster.kubeconfig()).as_str())
 }
 
 /// The command line of a verb that takes the cluster's name with --name.
@@ -188,12 +186,11 @@ pub(crate) fn need_root(why: &str) -> Result<(), Failure> {
         return Ok(());
     }
 
-    let words: Vec<String> = std::env::args().map(|word| quoted(&word)).collect();
+    let command = command_line!("sudo {}", CommandLine::of_words(std::env::args()));
 
     Err(Failure::new(FailureCode::Permission, "kontiki local needs root")
         .why(why)
         .fix(format!(
-            "run it with sudo: sudo {}\nfor tests without root: kontiki dev",
-            words.join(" ")
+            "run it with sudo: {command}\nfor tests without root: kontiki dev"
         )))
 }

@@ -12,6 +12,7 @@ use json_tree::json;
 use k8s::k8s_openapi::api::core::v1::{Node, Pod};
 use kontiki_cluster::administration::AdminAccess;
 use tokio::time::Instant;
+use values::command_line;
 
 use crate::clusters::hosts;
 use crate::layout::{ClusterLayout, HostLayout, LocalRole};
@@ -43,13 +44,11 @@ pub fn drain(host: &HostLayout, within: Duration) -> Result<(), Failure> {
             }
 
             if Instant::now() > deadline {
+                let command = command_line!("kubectl uncordon {}", host.name);
                 return Err(
                     Failure::new(FailureCode::TimedOut, format!("{} still has pods", host.name))
                         .why(format!("not terminated within {within:?}: {}", left.join(", ")))
-                        .fix(format!(
-                            "let it accept pods again: kubectl uncordon {}",
-                            host.name
-                        )),
+                        .fix(format!("let it accept pods again: {command}")),
                 );
             }
 

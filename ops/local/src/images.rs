@@ -15,6 +15,7 @@ use kontiki_images::names::{complete, is_path};
 use nodeagent::runtime::ContainerRuntime;
 use nodeagent::runtime::cri::CriClient;
 use serde::Serialize;
+use values::command_line;
 
 use crate::layout::HostLayout;
 
@@ -197,12 +198,13 @@ fn load_into(host: &HostLayout, from: &str) -> Result<(), Failure> {
 
     reasons.dedup();
 
+    let command = command_line!("docker pull {}", from);
     Err(Failure::new(
         FailureCode::NotFound,
         format!("no such file, and no such image on this machine: {from}"),
     )
     .why(reasons.join("; "))
-    .fix(format!("build or pull it, for example: docker pull {from}")))
+    .fix(format!("build or pull it, for example: {command}")))
 }
 
 /// The reason why a program has exported no image.

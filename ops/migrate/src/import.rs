@@ -49,6 +49,7 @@ pub use entries::ImportSeverity;
 pub use findings::ImportFinding;
 use objects::ObjectCollector;
 pub use pki::SourcePki;
+use values::command_line;
 
 /// Where the objects come from.
 pub enum ImportSource {
@@ -247,12 +248,12 @@ pub fn check_vacant(parent: &Path) -> Result<(), Failure> {
         return Ok(());
     }
 
+    let command = command_line!("mv {0} {0}.old", dir);
     Err(
         Failure::new(FailureCode::Conflict, format!("{} exists", dir.display()))
             .why("an import never replaces the data of a server")
             .fix(format!(
-                "choose another --data-dir, or stop that server and move its data away: mv {0} {0}.old",
-                dir.display()
+                "choose another --data-dir, or stop that server and move its data away: {command}"
             )),
     )
 }

@@ -9,6 +9,7 @@ use command::progress::ProgressReporter;
 use jiff::SignedDuration;
 use kontiki_cluster::kubeconfig::{KubeconfigClient, KubeconfigOverrides};
 use kontiki_local::clusters::usage;
+use values::command_line;
 
 use crate::cli::rehearsal::{CopyFlags, CopyVolumesFlag};
 use crate::cli::server_dir::create_server_dir;
@@ -65,9 +66,8 @@ impl CreateFlags {
 
             // A new operation lacks the password of the original's backups.
             ended.result().map_err(|failure| {
-                failure.fix(format!(
-                    "run `kontiki local delete {name}`, and create the copy again"
-                ))
+                let command = command_line!("kontiki local delete {}", name);
+                failure.fix(format!("run `{command}`, and create the copy again"))
             })?;
         }
 

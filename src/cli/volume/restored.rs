@@ -7,6 +7,7 @@ use command::progress::ProgressReporter;
 use controller_runtime::{Client, ResourceType};
 use json_tree::Value;
 use kontiki_volumes::operations::record::{LABEL, NAMESPACE, OperationPhase, StoredOperation};
+use values::command_line;
 
 use super::results::{OperationResults, state};
 
@@ -67,12 +68,13 @@ pub(in crate::cli) async fn follow_restore(
 
     step.failed();
 
+    let command = command_line!("kontiki volume wait --local {}", cluster);
     Err(Failure::new(
         FailureCode::TimedOut,
         "the copy runs, but not all volumes have their data",
     )
     .why(why)
     .fix(format!(
-        "remove that obstacle, and follow the restore with: kontiki volume wait --local {cluster}"
+        "remove that obstacle, and follow the restore with: {command}"
     )))
 }

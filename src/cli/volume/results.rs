@@ -1,7 +1,6 @@
 //! Describes operations: their progress in one line, their results, and the exit code.
 
 use command::failure::{Failure, FailureCode};
-use command::shell::quoted;
 use jiff::{SignedDuration, Timestamp};
 use json_tree::{Value, json};
 use kontiki_volumes::operations::record::{
@@ -9,6 +8,8 @@ use kontiki_volumes::operations::record::{
 };
 use kontiki_volumes::operations::restore::OF_OBJECTS;
 use restore_plan::{DataChoice, RestoreReportRow};
+use values::command_line;
+use values::shell::CommandLine;
 
 use crate::cli::table::{safe, size};
 
@@ -144,7 +145,7 @@ impl OperationResults {
     }
 
     /// A command for each claim, which changes no other object. A restored cluster expects no lost node back.
-    pub(super) fn undo_commands(&self, flags: &str) -> Vec<UndoHint> {
+    pub(super) fn undo_commands(&self, flags: &CommandLine) -> Vec<UndoHint> {
         let mut all = Vec::new();
 
         for record in self.done().filter(|record| !record.is_dry_run) {
@@ -157,14 +158,16 @@ impl OperationResults {
             };
 
             for claim in record.claims.iter().filter(has_way_back) {
-                let namespace = quoted(&record.namespace);
-                let name = quoted(&format!("pvc/{}", claim.name));
-
-                let command =
-                    format!("kontiki restore --volumes -n {namespace} {name} --at rev:{revision}{flags}");
+                let command = command_line!(
+                    "kontiki restore --volumes -n {} pvc/{} --at rev:{}{}",
+                    record.namespace,
+                    claim.name,
+                    revision,
+                    flags
+                );
 
                 all.push(UndoHint {
-                    command,
+                    command: command.into(),
                     absent: claim.from.clone().filter(|_| claim.is_lost).map(|from| from.node),
                 });
             }
@@ -318,7 +321,10 @@ fn lines(operation: &StoredOperation, now: Timestamp) -> Vec<String> {
             .collect(),
         OperationPhase::Failed => vec![format!("! {all}: nothing was changed: {}", record.message)],
         OperationPhase::Cancelled => vec![format!("{all}: cancelled, nothing was changed")],
-        _ => vec![format!("{all}: follow it with `kontiki volume wait {id}`")],
+        _ => vec![format!(
+            "{all}: follow it with `{}`",
+            command_line!("kontiki volume wait {}", id.as_str())
+        )],
     };
 
     let until = record

@@ -21,6 +21,7 @@ use kontiki_volumes::operations::record::{
 use kontiki_volumes::operations::restore::{OF_OBJECTS, failure_code};
 use raft_store::Env;
 use tokio::time::{sleep, timeout};
+use values::command_line;
 
 use super::results::{OperationResults, is_of_objects, state};
 use crate::cli::member::ConnectionFlags;
@@ -459,8 +460,9 @@ impl<'a> VolumeSession<'a> {
 
     pub(in crate::cli) fn advice(&self, id: &str) -> String {
         format!(
-            "follow it with `kontiki volume wait {id}{0}`, or run `kontiki volume cancel {id}{0}`",
-            self.connection.flags()
+            "follow it with `{}`, or run `{}`",
+            command_line!("kontiki volume wait {}{}", id, self.connection.flags()),
+            command_line!("kontiki volume cancel {}{}", id, self.connection.flags())
         )
     }
 }

@@ -10,6 +10,7 @@ use kinds::tree;
 use mvcc::{Key, Precondition};
 use schema::Tree;
 use schema::go::quote;
+use values::command_line;
 
 /// The audit annotation with the name of the node, which the metadata of the request does not show.
 const JOINING: &str = "kontiki.local/joining-node";
@@ -87,7 +88,8 @@ impl NodeNameStatus<'_> {
     /// `key` is the id of the key that has signed the request.
     fn refusal(self, name: &str, key: &str) -> Option<String> {
         let taken = format!("the name {} {IS_TAKEN}", quote(name));
-        let fix = format!("to replace that host, stop it and run: kubectl delete node {name}");
+        let command = command_line!("kubectl delete node {}", name);
+        let fix = format!("to replace that host, stop it and run: {command}");
 
         match self.host_key {
             _ if self.is_of_server => Some(format!("{taken}, which is a server; choose another name")),

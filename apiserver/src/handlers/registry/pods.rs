@@ -25,6 +25,7 @@ use kinds::{Subresource, field, policy, tree};
 use mvcc::{Entry, Key, Precondition, Revision, View};
 use schema::{Schema, Tree};
 use std::sync::{Arc, LazyLock};
+use values::command_line;
 
 fn pods(context: &RequestContext) -> ApiResult<&Arc<ServedKind>> {
     context
@@ -361,10 +362,9 @@ fn volume_warning(context: &RequestContext, view: &View, pod: &Tree) -> Option<S
         .find(is_built_in)?;
 
     (objects.core("nodes", "", node)?["spec"]["unschedulable"] == true).then(|| {
-        format!(
-            "the volume of the claim {namespace}/{claim} stays on {node}, so its pods cannot run until the node is \
-             uncordoned; to run them elsewhere: kontiki volume move --from-node {node}"
-        )
+let command = command_line!("kontiki volume move --from-node {}", node);
+        format!("the volume of the claim {namespace}/{claim} stays on {node}, so its pods cannot run until the node is \
+             uncordoned; to run them elsewhere: {command}")
     })
 }
 

@@ -15,6 +15,7 @@ use kinds::tree::{self, str_at};
 use mvcc::{Key, Revision, View};
 use raft_store::history::{HistoryReader, HistoryScope};
 use schema::Tree;
+use values::command_line;
 
 const VOLUMES: &str = "persistentvolumes";
 const POLICY: &str = "spec.persistentVolumeReclaimPolicy";
@@ -202,10 +203,15 @@ impl DeletedClaim<'_> {
     fn way_to_backup(&self, volume: &Tree) -> Option<String> {
         let Key { namespace, name, .. } = self.key;
 
+        let command = command_line!(
+            "kontiki restore --volumes -n {} pvc/{} --at rev:{}",
+            **namespace,
+            **name,
+            self.revision.0
+        );
         Some(format!(
-            "an administrator gets its backup of {:.0} with: kontiki restore --volumes -n {namespace} pvc/{name} --at rev:{}",
-            VolumeBackupStatus::of(volume).last?.time,
-            self.revision
+            "an administrator gets its backup of {:.0} with: {command}",
+            VolumeBackupStatus::of(volume).last?.time
         ))
     }
 
@@ -222,22 +228,32 @@ impl DeletedClaim<'_> {
             ..
         } = self.key;
 
-        let again = format!("kontiki undelete -n {namespace} pvc/{claim}");
+        let again = command_line!("kontiki undelete -n {} pvc/{}", **namespace, **claim);
 
         match (exists, is_deleted) {
             (true, false) if tree::at(&volume, "metadata.deletionTimestamp").is_none() => {
                 ClaimOutcome::Bound(volume, None)
             }
             (true, _) => ClaimOutcome::Waits(Some(format!(
-                "waits for {VOLUMES}/{name}, which is being deleted. If its driver has not begun, save it: kubectl patch pv {name} -p '{{\"spec\": {{\"persistentVolumeReclaimPolicy\": \"Retain\", \"claimRef\": {{\"uid\": null}}}}}}'. Once it is gone, delete the claim, and get an empty one: {again}"
+                "waits for {VOLUMES}/{name}, which is being deleted. If its driver has not begun, save it: {}. \
+                 Once it is gone, delete the claim, and get an empty one: {again}",
+                command_line!(
+                    "kubectl patch pv {} -p '{{\"spec\": {{\"persistentVolumeReclaimPolicy\": \"Retain\", \"claimRef\": {{\"uid\": null}}}}}}'",
+                    name
+                )
             ))),
             (false, true) => ClaimOutcome::Empty(
                 "was deleted by its driver; fill the new one from a snapshot or your own copy of the files"
                     .to_owned(),
             ),
             (false, false) => ClaimOutcome::Empty(format!(
-                "was deleted. If its storage still exists, delete the new claim, and run: kontiki undelete pv/{name} && {again} --at rev:{}",
-                self.revision
+                "was deleted. If its storage still exists, delete the new claim, and run: {}",
+                command_line!(
+                    "kontiki undelete pv/{} && {} --at rev:{}",
+                    name,
+                    again,
+                    self.revision.0
+                )
             )),
         }
     }
@@ -270,7 +286,8 @@ fn unmark(volume: &mut Tree) {
 }
 
 fn revival(name: &str) -> String {
-    format!("comes back alone with: kontiki undelete pv/{name}")
+    let command = command_line!("kontiki undelete pv/{}", name);
+    format!("comes back alone with: {command}")
 }
 
 /// Prepares a volume that comes back without its claim, and returns what its user must know.
@@ -304,8 +321,10 @@ pub(super) fn renew_volume(
     if !uid.is_empty() && !has_claim {
         tree::set(volume, POLICY, "Retain");
 
+        let command = command_line!("kontiki undelete -n {} pvc/{}", namespace, name);
         warnings.push(format!(
-            "comes back with the policy Retain, because its claim is gone; run kontiki undelete -n {namespace} pvc/{name}, or remove spec.claimRef to bind another claim"
+            "comes back with the policy Retain, because its claim is gone; run {command}, or remove \
+             spec.claimRef to bind another claim"
         ));
     }
 
@@ -350,10 +369,12 @@ fn missing_data(context: &RequestContext, now: &View, volume: &Tree) -> ApiResul
 }
 
 fn start_empty(volume: &Tree) -> String {
-    format!(
-        "continue with an empty directory: kubectl annotate pv {} {USED}-",
-        str_at(volume, "metadata.name")
-    )
+    let command = command_line!(
+        "kubectl annotate pv {} {}-",
+        str_at(volume, "metadata.name"),
+        USED
+    );
+    format!("continue with an empty directory: {command}")
 }
 
 fn tree_of(context: &RequestContext, view: &View, key: &Key) -> ApiResult<Option<Tree>> {

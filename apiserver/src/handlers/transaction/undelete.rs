@@ -27,6 +27,7 @@ use schema::Tree;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
+use values::command_line;
 
 /// What admission needs before it accepts pods, in this order.
 const FIRST: [&str; 2] = ["serviceaccounts", "limitranges"];
@@ -508,9 +509,14 @@ impl RestoreSet {
             });
         }
 
+        let command = command_line!(
+            "kontiki revert -n {} RESOURCE/NAME --to rev:{}",
+            name,
+            self.revision.0
+        );
         self.warnings.push(format!(
-            "namespaces/{name} gets only the objects that it lacks; to take back one that exists, run: kontiki revert -n {name} RESOURCE/NAME --to rev:{}",
-            self.revision
+            "namespaces/{name} gets only the objects that it lacks; to take back one that exists, \
+             run: {command}"
         ));
 
         Ok(())

@@ -13,6 +13,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use api_objects::datasets::Dataset;
 use api_objects::directories::{self, USED};
 use json_tree::Value;
+use values::command_line;
 
 const DELETED: &str = ".deleted.";
 const RETIRED: &str = ".retired.";
@@ -110,8 +111,9 @@ impl VolumeRoot<'_> {
 
         if !self.bring_back(name, volume)? {
             if directories::annotation(volume, USED).is_some() {
+                let command = command_line!("kubectl annotate pv {} {}-", name, USED);
                 return Err(io::Error::other(format!(
-                    "its data is no longer on this node; copy the files to that directory, or start with an empty one: kubectl annotate pv {name} {USED}-"
+                    "its data is no longer on this node; copy the files to that directory, or start with an empty one: {command}"
                 )));
             }
 

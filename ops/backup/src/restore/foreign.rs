@@ -20,6 +20,7 @@ use apiserver::transfer::StorageConverter;
 use command::failure::{Failure, FailureCode, FailureContext as _};
 use json_tree::{Value, json};
 use raft_store::{Entry, Key, Store, StoredObject, View};
+use values::command_line;
 
 use super::api::{BackupKeys, ServerRestoreRequest};
 use crate::earlier::{EarlierSearch, EarlierState};
@@ -128,7 +129,8 @@ pub(super) fn find(
     }
 
     let what = format!("no backup in {} has that state for these keys", place.display());
-    let coverage = format!("see what they cover: kontiki backup list {}", directory.display());
+    let command = command_line!("kontiki backup list {}", directory);
+    let coverage = format!("see what they cover: {command}");
 
     Err(match unreadable {
         Some(failure) => failure,

@@ -14,6 +14,7 @@ use command::failure::Failure;
 use json_tree::Value;
 use raft_store::{Entry, Key, Precondition, View, WriteOperation};
 use restoration::{ObjectDecision, shown};
+use values::command_line;
 
 use super::{RestoreEffect, RestoreStates, RestoredClaim, SelectionPlan, refused};
 use crate::server_history::ServerHistory;
@@ -113,10 +114,17 @@ impl SelectionPlan {
                     let claim = states.now.find(CLAIMS, namespace, name);
 
                     if claim.is_none_or(|claim| *claim.object.uid != *directories::claim_uid(&volume)) {
+                        let command = command_line!(
+                            "kontiki restore -n {} {}/{} --at rev:{}",
+                            namespace,
+                            CLAIMS,
+                            name,
+                            states.then.revision().0
+                        );
+
                         self.warnings.push(format!(
-                            "{} will be deleted again, because its claim is gone; restore both with: kontiki restore -n {namespace} {CLAIMS}/{name} --at rev:{}",
-                            shown(key),
-                            states.then.revision()
+                            "{} will be deleted again, because its claim is gone; restore both with: {command}",
+                            shown(key)
                         ));
                     }
                 }
@@ -377,7 +385,7 @@ fn of_deleted(
 
         let name = text(&was["metadata"]["name"]);
         let revision = states.then.revision();
-        let step = format!("kontiki restore {VOLUMES}/{name} --at rev:{revision}");
+        let step = command_line!("kontiki restore {}/{} --at rev:{}", VOLUMES, name, revision.0);
 
         return (
             None,
@@ -418,7 +426,8 @@ fn of_deleted(
     let step = match directories::annotation(was, USED) {
         Some(_) if place.dataset_id.is_some() => format!("To continue with an empty volume, {ANEW}"),
         Some(_) => format!(
-            "Copy the files to {ROOT}/{name} on that node, or continue with an empty directory: kubectl annotate pv {name} {USED}-"
+            "Copy the files to {ROOT}/{name} on that node, or continue with an empty directory: {}",
+            command_line!("kubectl annotate pv {} {}-", name.as_str(), USED)
         ),
         None => "Its pods then get an empty directory; fill it from your own copy of the files".to_owned(),
     };

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use json_tree::Value;
+use values::command_line;
 
 pub use options::K3sOptions;
 
@@ -210,7 +211,14 @@ impl K3sTranslation {
 
         match row.action {
             "node" | "cluster" => self.set(row.action == "cluster", setting, value),
-            "running" => self.remark(shown, &format!("run kontiki config set {setting}={value}"), true),
+            "running" => self.remark(
+                shown,
+                &format!(
+                    "run {}",
+                    command_line!("kontiki config set {}={}", setting, value)
+                ),
+                true,
+            ),
             "kubelet" => self.remark(
                 shown,
                 &format!("set {setting} in the file of kubelet-config"),

@@ -13,6 +13,7 @@ use http::Method;
 use raft_store::peers::Member;
 use raft_store::{Env, MemberId, Store};
 use serde::{Deserialize, Serialize};
+use values::command_line;
 
 use super::token_client::TokenClient;
 use crate::clock;
@@ -170,7 +171,10 @@ impl JoinClient {
                 "`kontiki recover` has replaced the cluster to which the data in {} belongs",
                 dir.display()
             ))
-            .fix(format!("remove the data and join again: rm -r {}", dir.display()))
+            .fix(format!(
+                "remove the data and join again: {}",
+                command_line!("rm -r {}", dir)
+            ))
         })
     }
 

@@ -20,6 +20,7 @@ use jiff::Timestamp;
 use raft_store::MemberId;
 use raft_store::peers::Member;
 use serde::{Deserialize, Serialize};
+use values::command_line;
 
 use crate::data_dir::required::{are_certificates, unusable};
 use crate::peers::enrolment::{WitnessEnrolment, WitnessGrant, WitnessJoinResponse};
@@ -87,11 +88,13 @@ pub(super) fn introduced(dir: &Path) -> Vec<Member> {
 
 /// The advice for a witness that cannot start with its files.
 pub(super) fn join_again(dir: &Path, member: Option<MemberId>) -> String {
+    let member = member.map_or("NAME".to_owned(), |member| member.to_string());
+    let remove = command_line!("kontiki member remove {}", member);
+    let clean = command_line!("rm -r {}", dir);
+
     format!(
-        "while both servers run, remove the witness on one of them: kontiki member remove {}\n\
-         then join again with a token of `kontiki token create --role witness`, after: rm -r {}",
-        member.map_or("NAME".to_owned(), |member| member.to_string()),
-        dir.display()
+        "while both servers run, remove the witness on one of them: {remove}\n\
+         then join again with a token of `kontiki token create --role witness`, after: {clean}"
     )
 }
 

@@ -2,6 +2,10 @@
 
 use std::fmt;
 
+use values::command_line;
+use values::shell::CommandLine;
+pub(super) use values::shell::quoted;
+
 use super::catalog::FindingName;
 use super::finding::HealthFinding;
 
@@ -65,21 +69,6 @@ impl fmt::Display for ServerSelector {
     }
 }
 
-/// A word that a shell reads as this text.
-pub(super) fn quoted(text: impl fmt::Display) -> String {
-    let text = text.to_string();
-
-    let is_plain = text
-        .bytes()
-        .all(|byte| byte.is_ascii_alphanumeric() || b"-._/:=@+,".contains(&byte));
-
-    if is_plain && !text.is_empty() {
-        text
-    } else {
-        format!("'{}'", text.replace('\'', r"'\''"))
-    }
-}
-
 /// The subject for an object.
 pub(super) fn subject(resource: &str, namespace: &str, name: &str) -> String {
     if namespace.is_empty() {
@@ -90,13 +79,13 @@ pub(super) fn subject(resource: &str, namespace: &str, name: &str) -> String {
 }
 
 /// The arguments of kubectl and `kontiki history` for an object.
-pub(super) fn arguments(resource: &str, namespace: &str, name: &str) -> String {
+pub(super) fn arguments(resource: &str, namespace: &str, name: &str) -> CommandLine {
     let object = quoted(format_args!("{resource}/{name}"));
 
     if namespace.is_empty() {
         object
     } else {
-        format!("{object} -n {}", quoted(namespace))
+        command_line!("{} -n {}", object, namespace)
     }
 }
 

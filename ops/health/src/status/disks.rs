@@ -9,12 +9,13 @@ use std::time::{Duration, Instant};
 use raft_store::MountedFileSystem;
 use serde::{Deserialize, Serialize};
 
-use super::advice::{ServerSelector, quoted, span};
+use super::advice::{ServerSelector, span};
 use super::cached::{CachedValue, on_thread};
 use super::catalog::FindingName;
 use super::error::FactError;
 use super::finding::HealthFinding;
 use kontiki_cluster::disk_space::{FreeSpaceTrend, lacks_bytes, lacks_inodes};
+use values::command_line;
 
 /// The uses of a disk.
 pub(super) const DATA: &str = "data";
@@ -130,7 +131,7 @@ impl ServerDisk {
                 self.free_inodes, self.total_inodes
             );
 
-            let listing = format!("sudo du -xd2 --inodes {} | sort -n | tail", self.mount());
+            let listing = command_line!("sudo du -xd2 --inodes {} | sort -n | tail", self.mount);
 
             let fix = format!(
                 "delete other files; list the directories with the most {}",
@@ -153,16 +154,12 @@ impl ServerDisk {
     }
 
     pub(super) fn advice(&self, server: &ServerSelector) -> String {
-        let listing = format!("sudo du -xhd2 {} | sort -h | tail", self.mount());
+        let listing = command_line!("sudo du -xhd2 {} | sort -h | tail", self.mount);
 
         format!(
             "delete other files, or enlarge the disk; list the largest directories {}",
             server.run(listing)
         )
-    }
-
-    fn mount(&self) -> String {
-        quoted(self.mount.display())
     }
 }
 

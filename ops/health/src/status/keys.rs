@@ -11,7 +11,7 @@ use command::failure::FailureCode;
 use jiff::{SignedDuration, Timestamp};
 use raft_store::View;
 
-use super::advice::{RENEW, RESTART, ServerSelector, quoted};
+use super::advice::{RENEW, RESTART, ServerSelector};
 use super::catalog::FindingName;
 use super::finding::HealthFinding;
 use kontiki_cluster::certificates::ListedCertificate;
@@ -20,6 +20,7 @@ use kontiki_cluster::keys::file::{self, KeyFile};
 use kontiki_cluster::keys::rotation;
 use kontiki_cluster::keys::signing::RotationSubject;
 use kontiki_cluster::witness;
+use values::command_line;
 
 /// A server looks every ten seconds whether a certificate is due.
 const RENEWAL_DELAY_MAX: SignedDuration = SignedDuration::from_mins(5);
@@ -39,7 +40,7 @@ pub(super) fn of_certificates(
         .filter(|parent| *parent != Path::new(DEFAULT_DATA_DIR));
 
     let flag = data_dir
-        .map(|dir| format!(" --data-dir {}", quoted(dir.display())))
+        .map(|dir| command_line!(" --data-dir {}", dir))
         .unwrap_or_default();
 
     // The command looks only in these folders of a data directory, which `kontiki dev` does not have.

@@ -13,8 +13,9 @@ use jiff::{SignedDuration, Timestamp};
 use json_tree::Value;
 use netproxy::views::{items, text};
 use raft_store::View;
+use values::command_line;
 
-use super::advice::{ServerSelector, arguments, quoted, subject};
+use super::advice::{ServerSelector, arguments, subject};
 use super::catalog::FindingName;
 use super::finding::HealthFinding;
 
@@ -153,10 +154,8 @@ fn set_aside(uids: &BTreeMap<String, String>, view: &View) -> Vec<HealthFinding>
         let object = subject(resource, namespace, name);
         let what = format!("{object} has caused panics, and a component leaves it out");
 
-        let fix = format!(
-            "report this bug; create the object again after: kubectl delete {}",
-            arguments(resource, namespace, name)
-        );
+        let command = command_line!("kubectl delete {}", arguments(resource, namespace, name));
+        let fix = format!("report this bug; create the object again after: {command}");
 
         HealthFinding::new(FindingName::ObjectSetAside, object, what, fix)
     };
@@ -184,10 +183,8 @@ fn undecoded(object: &UndecodedObject, view: &View) -> Option<HealthFinding> {
     let object = subject(&resource, namespace, name);
     let what = format!("a component cannot decode {object}, and uses its last readable version: {error}");
 
-    let fix = format!(
-        "correct that field: kubectl edit {}",
-        arguments(&resource, namespace, name)
-    );
+    let command = command_line!("kubectl edit {}", arguments(&resource, namespace, name));
+    let fix = format!("correct that field: {command}");
 
     Some(HealthFinding::new(
         FindingName::ObjectNotDecoded,
@@ -226,10 +223,8 @@ pub(super) fn of_strain(server: &ServerSelector, recent: &Value) -> Vec<HealthFi
         let level = text(&key[0]);
         let what = format!("{server} has refused {count} requests with 429 in half a minute: the priority level {level} is full");
 
-        let fix = format!(
-            "slow its clients down, or raise its shares: kubectl edit prioritylevelconfiguration {}",
-            quoted(level)
-        );
+        let command = command_line!("kubectl edit prioritylevelconfiguration {}", level);
+        let fix = format!("slow its clients down, or raise its shares: {command}");
 
         HealthFinding::new(FindingName::RequestsThrottled, format!("prioritylevelconfiguration/{level}"), what, fix)
     });

@@ -10,6 +10,7 @@ use super::summary::ServerSummary;
 use kontiki_cluster::peers::links::{PeerLink, SummaryError};
 use kontiki_cluster::peers::members::ReplicationFault;
 use kontiki_cluster::peers::{ListedMember, MemberList, MemberRole};
+use values::command_line;
 
 /// A server that lacks more entries of the log is not keeping up.
 const BEHIND_MAX: u64 = 1000;
@@ -202,8 +203,8 @@ impl MemberFacts {
         if self.is_unreachable(member) {
             let fix = match self.can_write() {
                 true => format!(
-                    "start or connect it; if it is lost, join another host in its place after: kontiki member remove {}",
-                    server.0
+                    "start or connect it; if it is lost, join another host in its place after: {}",
+                    command_line!("kontiki member remove {}", server.0)
                 ),
                 false => "start it, or repair the network to it".to_owned(),
             };
@@ -251,10 +252,8 @@ impl MemberFacts {
         }
 
         if member.role == MemberRole::Learner && self.late_learners.contains(&member.id) {
-            let fix = format!(
-                "start it again with --join; or give it up: kontiki member remove {}",
-                server.0
-            );
+            let command = command_line!("kontiki member remove {}", server.0);
+            let fix = format!("start it again with --join; or give it up: {command}");
 
             found.push(server.finding(
                 FindingName::ServerStaysLearner,
@@ -287,9 +286,9 @@ impl MemberFacts {
                 FindingName::ServerForked,
                 format!("{label} and the leader have different writes, because servers went back in time"),
                 format!(
-                    "to keep only its writes, stop all servers and run {}; to drop them, join it again after: kontiki member remove {}",
+                    "to keep only its writes, stop all servers and run {}; to drop them, join it again after: {}",
                     server.run("sudo kontiki recover"),
-                    server.0
+                    command_line!("kontiki member remove {}", server.0)
                 ),
             ),
         };

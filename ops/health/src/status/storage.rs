@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use json_tree::Value;
 use raft_store::Store;
+use values::command_line;
 
 use super::advice::{ServerSelector, arguments, subject};
 use super::cached::{CachedValue, on_thread};
@@ -260,10 +261,8 @@ pub(super) fn of_unreadable(report: &Value) -> Vec<HealthFinding> {
 
         let what = format!("{resource}/{name}{place} cannot be read whole: {reason}");
 
-        let fix = format!(
-            "see \"Unreadable objects\" in docs/reference/limits.md; to give it up: kubectl delete {}",
-            arguments(resource, namespace, name)
-        );
+        let command = command_line!("kubectl delete {}", arguments(resource, namespace, name));
+        let fix = format!("see \"Unreadable objects\" in docs/reference/limits.md; to give it up: {command}");
 
         HealthFinding::new(
             FindingName::ObjectUnreadable,
@@ -306,8 +305,8 @@ pub(super) fn damaged_file(server: &ServerSelector, store: &Store, dir: &Path) -
                 .to_owned()
         }
         _ => format!(
-            "let it join again without its data, after: kontiki member remove {}",
-            server.0
+            "let it join again without its data, after: {}",
+            command_line!("kontiki member remove {}", server.0)
         ),
     };
 

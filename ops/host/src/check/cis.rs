@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use access::AuthorizationMode;
 use kontiki_cluster::config::files::HostSettings;
 use serde::Serialize;
+use values::command_line;
 
 use crate::files::{CONFIG, UNIT};
 use crate::role::ServiceRole;
@@ -223,15 +224,15 @@ fn files(paths: &[PathBuf], wanted: &str) -> Assessment {
     let mut verdict = CisVerdict::NotApplicable;
 
     for path in paths {
-        let problem =
-            match (std::fs::metadata(path), u32::from_str_radix(wanted, 8)) {
-                (Err(error), _) if error.kind() == ErrorKind::NotFound => continue,
-                (Err(error), _) => Some(format!("cannot read {}: {error}", path.display())),
-                (Ok(file), Ok(allowed)) => (file.mode() & 0o777 & !allowed != 0)
-                    .then(|| format!("chmod {wanted} {}", path.display())),
-                (Ok(file), Err(_)) => ((file.uid(), file.gid()) != (0, 0))
-                    .then(|| format!("chown root:root {}", path.display())),
-            };
+        let problem = match (std::fs::metadata(path), u32::from_str_radix(wanted, 8)) {
+            (Err(error), _) if error.kind() == ErrorKind::NotFound => continue,
+            (Err(error), _) => Some(format!("cannot read {}: {error}", path.display())),
+            (Ok(file), Ok(allowed)) => (file.mode() & 0o777 & !allowed != 0)
+                .then(|| command_line!("chmod {} {}", wanted, path).into()),
+            (Ok(file), Err(_)) => {
+                ((file.uid(), file.gid()) != (0, 0)).then(|| command_line!("chown root:root {}", path).into())
+            }
+        };
 
         if problem.is_some() {
             return (CisVerdict::Fail, problem);

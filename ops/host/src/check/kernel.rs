@@ -9,6 +9,7 @@ use command::process::run;
 use command::shell;
 use netproxy::host::{self, HostFault, NetworkReadiness, NetworkRequirements};
 use netproxy::model::IpRange;
+use values::command_line;
 
 use super::IntendedUse;
 use crate::finding::HostFinding;
@@ -196,7 +197,7 @@ fn inotify() -> HostFinding {
         if let Some(present) = number(key).filter(|present| *present < wanted) {
             let text = format!("{key} is {present}: many pods fail with \"too many open files\"");
 
-            return HostFinding::warn(NAME, text, format!("sysctl -w {key}={wanted}"))
+            return HostFinding::warn(NAME, text, command_line!("sysctl -w {}={}", key, wanted))
                 .with_repair(HostRepair::Sysctl(key, wanted));
         }
     }

@@ -15,6 +15,7 @@ use nodeagent::check::{
     CheckPodState, NetworkCheckKind, NetworkCheckStep, PORT, answering, asking, steps_to,
 };
 use tokio_util::sync::CancellationToken;
+use values::command_line;
 
 use super::{ConnectivityTimeouts, ProbeStates, interrupted, request};
 
@@ -97,9 +98,8 @@ pub(super) async fn run(
     ) {
         let name = &group.namespace;
 
-        eprintln!(
-            "warning: the namespace {name} may remain; remove it with: kubectl delete namespace {name}"
-        );
+        let command = command_line!("kubectl delete namespace {}", name);
+        eprintln!("warning: the namespace {name} may remain; remove it with: {command}");
     }
 
     result

@@ -13,6 +13,7 @@ use clap::{Arg, ArgAction, ArgMatches, Command};
 use command::failure::{Failure, FailureCode, FailureContext, with_causes};
 use json_tree::Value;
 use kontiki_cluster::config::files::{is_of_cluster, is_setting};
+use values::command_line;
 
 use crate::files::TOKEN;
 use crate::role::ServiceRole;
@@ -51,9 +52,10 @@ impl InstallSettings {
             }
 
             if name == "config" {
+                let command = command_line!("kontiki install {}", role.to_string());
                 return Err(
                     Failure::new(FailureCode::Usage, "--config cannot be installed").fix(format!(
-                        "copy the file to /etc/kontiki/config.yaml, and run `kontiki install {role}`"
+                        "copy the file to /etc/kontiki/config.yaml, and run `{command}`"
                     )),
                 );
             }

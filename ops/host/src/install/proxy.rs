@@ -74,7 +74,7 @@ fn restart_with(exceptions: &str) -> Result<(), Failure> {
 
     replace(Path::new(OF_RUNTIME), durable::PRIVATE, &wanted).step(&format!("cannot write {OF_RUNTIME}"))?;
 
-    shell::run(&format!("systemctl restart {}", own_runtime::SERVICE)).map(drop)
+    shell::run_parts(&["systemctl", "restart", own_runtime::SERVICE]).map(drop)
 }
 
 fn text(variable: impl Fn(&str) -> Option<String>) -> Result<Option<String>, Failure> {

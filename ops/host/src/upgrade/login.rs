@@ -7,6 +7,8 @@ use std::io::{BufRead as _, BufReader};
 use std::process::{Child, Command, Output, Stdio};
 
 use command::failure::{Failure, FailureCode, FailureContext};
+use values::command_line;
+use values::shell::CommandLine;
 
 const SCRIPT: &str = include_str!("steps.sh");
 const AS_ROOT: &str = r#"if [ "$(id -u)" = 0 ]; then exec "$@"; else exec sudo -n "$@"; fi"#;
@@ -89,12 +91,7 @@ impl HostLogin {
         match &self.ssh {
             None => command.args(arguments),
             Some((ssh, destination)) => {
-                let quoted: Vec<_> = arguments
-                    .iter()
-                    .map(|word| format!("'{}'", word.replace('\'', r"'\''")))
-                    .collect();
-
-                let remote = format!("sh {}", quoted.join(" "));
+                let remote = String::from(command_line!("sh {}", CommandLine::of_words(&arguments)));
 
                 command.args([
                     "-c",

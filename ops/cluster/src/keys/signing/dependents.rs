@@ -13,6 +13,7 @@ use jiff::{SignedDuration, Timestamp};
 use k8s::k8s_openapi::api::core::v1::{ConfigMap, Node, Pod, Secret};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use values::command_line;
 use values::percent;
 
 /// The annotation in which a worker node names the authority that it trusts and has both its certificates from.
@@ -150,8 +151,12 @@ impl RotationFacts<'_> {
         is_old.then(|| RotationDependent {
             name: format!("secret {namespace}/{name}"),
             why: format!(
-                "it has a token of the old key; replace that, and its copies: \
-                 kubectl patch secret -n {namespace} {name} -p 'data: {{token: null}}'"
+                "it has a token of the old key; replace that, and its copies: {}",
+                command_line!(
+                    "kubectl patch secret -n {} {} -p 'data: {{token: null}}'",
+                    namespace,
+                    name
+                )
             ),
         })
     }

@@ -7,6 +7,7 @@ use controller_runtime::{ObjectKey, ObjectMetadata, ResourceType};
 use ingress::CertificateValidity;
 use jiff::{SignedDuration, Timestamp};
 use netproxy::views::UntypedObject;
+use values::command_line;
 
 use super::outcome::{FindingObject, GRACE, SHORT_GRACE, incomplete, quoted, word};
 use super::sources::{CheckError, CheckSources, has_lasted};
@@ -142,14 +143,18 @@ fn judge(used: &CertificateUse<'_>, content: &TlsSecretContent, now: Timestamp) 
     let name = word(&used.secret.name);
 
     let fix = match renewer {
-        RenewedBy::Person if content.problem.as_deref() == Some(MISSING) => {
-            format!("kubectl -n {namespace} create secret tls {name} --cert FILE --key FILE")
-        }
+        RenewedBy::Person if content.problem.as_deref() == Some(MISSING) => command_line!(
+            "kubectl -n {} create secret tls {} --cert FILE --key FILE",
+            namespace,
+            name
+        )
+        .into(),
         RenewedBy::Person => format!(
-            "put a valid tls.crt and tls.key into the Secret: kubectl -n {namespace} edit secret {name}"
+            "put a valid tls.crt and tls.key into the Secret: {}",
+            command_line!("kubectl -n {} edit secret {}", namespace, name)
         ),
         RenewedBy::Acme => about.describe(),
-        RenewedBy::CertManager => format!("kubectl -n {namespace} describe certificates"),
+        RenewedBy::CertManager => command_line!("kubectl -n {} describe certificates", namespace).into(),
     };
 
     if let Some(why) = content.problem.as_ref().filter(|_| used.is_served) {

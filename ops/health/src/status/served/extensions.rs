@@ -6,6 +6,7 @@ use jiff::{SignedDuration, Timestamp};
 use json_tree::Value;
 use netproxy::views::{NAMESPACES, UntypedObject, items, text};
 use serde::Deserialize;
+use values::command_line;
 
 use super::outcome::{CheckOutput, FindingObject, GRACE, quoted, word};
 use super::services::is_deserted;
@@ -172,10 +173,8 @@ pub(super) async fn check_namespaces(sources: &CheckSources) -> Result<CheckOutp
                 _ => "its pods have not ended".to_owned(),
             };
 
-            let fix = format!(
-                "start the controllers of the finalizers, or remove these: kubectl describe namespace {}",
-                word(&metadata.name)
-            );
+            let command = command_line!("kubectl describe namespace {}", word(&metadata.name));
+            let fix = format!("start the controllers of the finalizers, or remove these: {command}");
 
             FindingObject::new("namespace", &metadata).finding(
                 FindingName::NamespaceStuck,

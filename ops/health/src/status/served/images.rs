@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use api_objects::images::{LABEL, PushedImage, PushedImageRecord, REPLICAS};
 use json_tree::Value;
+use values::command_line;
 
 use super::outcome::{CheckOutput, GRACE, named, word};
 use super::sources::{CONFIG_MAPS, CheckError, CheckSources, condition, has_lasted};
@@ -43,10 +44,10 @@ pub(super) async fn check(sources: &CheckSources) -> Result<CheckOutput, CheckEr
         } = &image;
 
         let (place, flag) = match namespace.as_str() {
-            "" => ("for all namespaces".to_owned(), "--all-namespaces".to_owned()),
+            "" => ("for all namespaces".to_owned(), command_line!("--all-namespaces")),
             _ => (
                 format!("of the namespace {namespace}"),
-                format!("-n {}", word(namespace)),
+                command_line!("-n {}", word(namespace)),
             ),
         };
 
@@ -86,8 +87,8 @@ pub(super) async fn check(sources: &CheckSources) -> Result<CheckOutput, CheckEr
 
                 let what = format!("no Ready node has the pushed image {name} {place}{last}");
 
-                let again =
-                    format!("start one of its nodes, or push it again: kontiki image push {flag} IMAGE");
+                let command = command_line!("kontiki image push {} IMAGE", flag);
+                let again = format!("start one of its nodes, or push it again: {command}");
 
                 let fix = match backup {
                     Some(_) => format!(

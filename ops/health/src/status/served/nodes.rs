@@ -19,6 +19,7 @@ use crate::status::finding::HealthFinding;
 use crate::status::host_problems;
 use kontiki_cluster::clock;
 use kontiki_cluster::node_report::{ANNOTATION, CertificateDates, DiskPurpose, DiskState, NodeReport};
+use values::command_line;
 
 /// Three missed renewals. The node becomes NotReady 20 seconds later.
 pub(super) const SILENCE_MAX: SignedDuration = SignedDuration::from_secs(30);
@@ -221,10 +222,11 @@ fn of_disks(about: FindingObject<'_>, report: &NodeReport) -> Vec<HealthFinding>
         named(uses)
     };
 
-    let fix = format!(
-        "delete files on its host or enlarge the disk; these pods use it: kubectl get pods -A --field-selector spec.nodeName={}",
+    let command = command_line!(
+        "kubectl get pods -A --field-selector spec.nodeName={}",
         word(&about.metadata.name)
     );
+    let fix = format!("delete files on its host or enlarge the disk; these pods use it: {command}");
 
     let states = [
         (FindingName::NodeDiskFull, DiskState::Full, "is nearly full"),

@@ -16,6 +16,7 @@ use api_objects::tree::str_at;
 use command::failure::{Failure, FailureCode};
 use jiff::Timestamp;
 use json_tree::Value;
+use values::command_line;
 use volume_data::volume_commands::CommandProgress;
 
 use super::nodes::{NodeLookup, OUT_OF_SERVICE};
@@ -467,32 +468,53 @@ impl OperationAdmission<'_> {
         let node = self.nodes.named(name);
         let record = &self.record;
 
-        match (node.as_ref().filter(|node| node.is_ready), record.kind(), record.request.cluster()) {
+        match (
+            node.as_ref().filter(|node| node.is_ready),
+            record.kind(),
+            record.request.cluster(),
+        ) {
             (Some(_), OperationKind::Recover, _) => Err(conflict(format!("the node {name} is Ready"))
                 .why("a recovery would lose what was written since the last backup")
-                .fix(format!("use `kontiki volume move --from-node {name}`; if its data is gone, `kontiki restore --volumes`"))
+                .fix(format!(
+                    "use `{}`; if its data is gone, `kontiki restore --volumes`",
+                    command_line!("kontiki volume move --from-node {}", name)
+                ))
                 .into()),
             (Some(node), ..) if node.takes_volume_commands() => Ok(false),
-            (Some(_), _, Some(_)) => Err(NotAdmitted::Wait(format!("waiting for the agent of the node {name}"))),
-            (Some(_), ..) => Err(Failure::new(FailureCode::Skew, format!("the agent of the node {name} is too old"))
-                .fix("upgrade it, and repeat the command")
-                .into()),
-            (None, _, Some(_)) if self.nodes.is_alive(name) => {
-                Err(NotAdmitted::Wait(format!("waiting until the node {name} is Ready")))
+            (Some(_), _, Some(_)) => Err(NotAdmitted::Wait(format!(
+                "waiting for the agent of the node {name}"
+            ))),
+            (Some(_), ..) => Err(Failure::new(
+                FailureCode::Skew,
+                format!("the agent of the node {name} is too old"),
+            )
+            .fix("upgrade it, and repeat the command")
+            .into()),
+            (None, _, Some(_)) if self.nodes.is_alive(name) => Err(NotAdmitted::Wait(format!(
+                "waiting until the node {name} is Ready"
+            ))),
+            (None, OperationKind::Recover, _) if self.nodes.is_alive(name) => {
+                let command = command_line!("kubectl taint node {} {}:NoExecute", name, OUT_OF_SERVICE);
+                Err(conflict(format!("the node {name} is not lost"))
+                    .why("its agent reports that it is not Ready, so its pods may still write")
+                    .fix(format!("repair it, or turn the host off and run: {command}"))
+                    .into())
             }
-            (None, OperationKind::Recover, _) if self.nodes.is_alive(name) => Err(conflict(format!("the node {name} is not lost"))
-                .why("its agent reports that it is not Ready, so its pods may still write")
-                .fix(format!("repair it, or turn the host off and run: kubectl taint node {name} {OUT_OF_SERVICE}:NoExecute"))
-                .into()),
-            (None, _, Some(cluster)) if self.inputs.now < cluster.wait_until => {
-                Err(NotAdmitted::Wait(format!("waiting for the node {name} until {:.0}", cluster.wait_until)))
-            }
+            (None, _, Some(cluster)) if self.inputs.now < cluster.wait_until => Err(NotAdmitted::Wait(
+                format!("waiting for the node {name} until {:.0}", cluster.wait_until),
+            )),
             (None, OperationKind::Recover, _) | (None, _, Some(_)) => Ok(true),
             (None, OperationKind::Restore, _) if node.is_none() => Ok(true),
-            (None, ..) => Err(Failure::new(FailureCode::Unavailable, format!("the node {name} is not Ready"))
-                .why(format!("it has the data for {}/{}", record.namespace, claim.name))
-                .fix(format!("start it; if it is lost, run `kontiki volume recover --from-node {name}`"))
-                .into()),
+            (None, ..) => Err(Failure::new(
+                FailureCode::Unavailable,
+                format!("the node {name} is not Ready"),
+            )
+            .why(format!("it has the data for {}/{}", record.namespace, claim.name))
+            .fix(format!(
+                "start it; if it is lost, run `{}`",
+                command_line!("kontiki volume recover --from-node {}", name)
+            ))
+            .into()),
         }
     }
 

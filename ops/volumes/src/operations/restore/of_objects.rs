@@ -10,6 +10,7 @@ use command::failure::{Failure, FailureCode};
 use jiff::Timestamp;
 use json_tree::Value;
 use kontiki_backup::restore::ServerRestoreRequest;
+use values::command_line;
 
 use crate::operations::objects::{CONFIG_MAPS, ConditionalWrite, ObjectLookup};
 use crate::operations::record::{
@@ -54,7 +55,8 @@ pub(super) fn used(id: &str) -> Failure {
         format!("the operation {id} exists already"),
     )
     .fix(format!(
-        "see its result with `kontiki volume wait {id}`, or choose another id"
+        "see its result with `{}`, or choose another id",
+        command_line!("kontiki volume wait {}", id)
     ))
 }
 

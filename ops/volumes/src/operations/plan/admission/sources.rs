@@ -12,6 +12,7 @@ use api_objects::volume_backups::{CompletedBackup, VolumeBackupStatus};
 use command::failure::{Failure, FailureCode};
 use jiff::Timestamp;
 use restore_plan::DataChoice;
+use values::command_line;
 
 use super::{AdmissionInputs, NotAdmitted, OperationAdmission, conflict};
 use crate::backups::BackupSize;
@@ -133,12 +134,14 @@ impl OperationAdmission<'_> {
             if let Some(claim) = self.record.claims.iter().find(is_replaced) {
                 let label = format!("{}/{}", self.record.namespace, claim.name);
 
-                return Err(conflict(format!("the data of {label} was replaced while this command ran"))
-                    .why(format!("the operation {} came first", other.id))
-                    .fix(format!(
-                        "see its result with `kontiki volume wait {}`; to replace that data too, repeat the command",
-                        other.id
-                    )));
+                let command = command_line!("kontiki volume wait {}", other.id.as_str());
+                return Err(
+                    conflict(format!("the data of {label} was replaced while this command ran"))
+                        .why(format!("the operation {} came first", other.id))
+                        .fix(format!(
+                            "see its result with `{command}`; to replace that data too, repeat the command"
+                        )),
+                );
             }
         }
 
@@ -250,10 +253,14 @@ impl OperationAdmission<'_> {
             };
 
             // The event of the claim shows no fix.
-            return Err(Failure::new(FailureCode::Unavailable, format!("the newest backup of {}, of {last:.0}, was not found", claim.name))
-                .why(format!(
-                    "{place} {server}; to accept the data of {time:.0}, run `kontiki volume recover --from-node {lost}`"
-                )));
+            let command = command_line!("kontiki volume recover --from-node {}", lost.as_str());
+            return Err(Failure::new(
+                FailureCode::Unavailable,
+                format!("the newest backup of {}, of {last:.0}, was not found", claim.name),
+            )
+            .why(format!(
+                "{place} {server}; to accept the data of {time:.0}, run `{command}`"
+            )));
         }
 
         if matches!(claim.origin, DataOrigin::Backup { .. }) {
