@@ -11,7 +11,7 @@
 //!
 //! Upstream: `pkg/volume/util`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fs::Permissions;
 use std::io;
 use std::os::unix::fs::{PermissionsExt, chown, symlink};
@@ -19,20 +19,10 @@ use std::path::{Component, Path, PathBuf};
 
 use jiff::Timestamp;
 
+use super::budget::{FileProjection, VolumePayload};
+
 const DATA: &str = "..data";
 const DATA_NEXT: &str = "..data_tmp";
-
-/// One file of a payload.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct FileProjection {
-    pub data: Vec<u8>,
-    pub mode: u32,
-    /// User id of the owner; root if `None`.
-    pub owner: Option<u32>,
-}
-
-/// Files by their path relative to the volume.
-pub type VolumePayload = BTreeMap<String, FileProjection>;
 
 /// Makes `dir` hold exactly `payload`, and keeps the mount `points` in it. Returns whether anything changed. `prepare` runs
 /// when new files are written, before a reader can see them.
@@ -62,7 +52,7 @@ pub fn write(
     std::fs::create_dir(&target)?;
     std::fs::set_permissions(&target, Permissions::from_mode(0o755))?;
 
-    for (path, file) in payload {
+    for (path, file) in payload.iter() {
         write_file(&target, Path::new(path), file)?;
     }
 

@@ -2,7 +2,12 @@
 //!
 //! These files count against none of the pod's limits, and each item can repeat a key of 1 MiB. Without a bound, one small pod
 //! could exhaust the memory of the agent or of the node.
+//!
+//! Only a [`VolumePayload`] can be written into a volume, and a file gets into one only by spending the budget. A new source of
+//! files therefore cannot skip the bound.
 
+use std::collections::BTreeMap;
+use std::ops::Deref;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use super::error::VolumeContentError;
@@ -14,10 +19,50 @@ const POD_BYTES_MAX: usize = 256 << 20;
 /// Space that each file and directory takes besides its content.
 const BLOCK_BYTES: usize = 4096;
 
-/// The bytes of generated files so far, in one volume and in its pod. Tokens are exempt, so that they are always renewed.
+/// The bytes of generated files so far, in one volume and in its pod.
 pub struct PayloadBudget<'a> {
     volume: AtomicUsize,
     pod: &'a AtomicUsize,
+}
+
+/// One file of a payload.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct FileProjection {
+    pub data: Vec<u8>,
+    pub mode: u32,
+    /// User id of the owner; root if `None`.
+    pub owner: Option<u32>,
+}
+
+/// Files by their path relative to the volume. Each has been counted against the budget.
+#[derive(Debug, Default)]
+pub struct VolumePayload(BTreeMap<String, FileProjection>);
+
+impl VolumePayload {
+    /// Adds a file, or replaces the one at this path.
+    pub fn insert(
+        &mut self,
+        budget: &PayloadBudget<'_>,
+        path: &str,
+        file: FileProjection,
+    ) -> Result<(), VolumeContentError> {
+        budget.spend(path, file.data.len())?;
+        self.0.insert(path.to_owned(), file);
+        Ok(())
+    }
+
+    /// Adds the files of a further source.
+    pub fn extend(&mut self, other: Self) {
+        self.0.extend(other.0);
+    }
+}
+
+impl Deref for VolumePayload {
+    type Target = BTreeMap<String, FileProjection>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.0
+    }
 }
 
 impl<'a> PayloadBudget<'a> {
@@ -28,8 +73,7 @@ impl<'a> PayloadBudget<'a> {
         }
     }
 
-    /// Accounts for a file, before its content is copied.
-    pub fn spend(&self, path: &str, bytes: usize) -> Result<(), VolumeContentError> {
+    fn spend(&self, path: &str, bytes: usize) -> Result<(), VolumeContentError> {
         let space = bytes + path.split('/').count() * BLOCK_BYTES;
 
         if self.volume.fetch_add(bytes, Relaxed) + bytes > VOLUME_BYTES_MAX {
@@ -43,5 +87,12 @@ impl<'a> PayloadBudget<'a> {
         } else {
             Ok(())
         }
+    }
+}
+
+#[cfg(test)]
+impl FromIterator<(String, FileProjection)> for VolumePayload {
+    fn from_iter<T: IntoIterator<Item = (String, FileProjection)>>(files: T) -> Self {
+        Self(files.into_iter().collect())
     }
 }

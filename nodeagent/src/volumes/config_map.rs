@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::{ConfigMap, Volume as Spec};
 
-use super::atomic::VolumePayload;
+use super::budget::VolumePayload;
 use super::content::{self, ProjectedKeys, VolumeMedium};
 use super::error::VolumeContentError;
 use super::{VolumeError, VolumePlugin, VolumeSetupRequest};

@@ -4,10 +4,9 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::KeyToPath;
 
-use super::atomic::{self, FileProjection, VolumePayload};
-use super::budget::PayloadBudget;
+use super::budget::{FileProjection, PayloadBudget, VolumePayload};
 use super::error::VolumeContentError;
-use super::{VolumeError, VolumeSetupRequest, empty_dir, mounts, nested, ownership};
+use super::{VolumeError, VolumeSetupRequest, atomic, empty_dir, mounts, nested, ownership};
 use crate::model::spec;
 
 /// Mode of files for which the volume gives none.
@@ -47,7 +46,7 @@ impl<'a> ProjectedKeys<'a> {
         name: &str,
     ) -> Result<VolumePayload, VolumeContentError> {
         if self.optional {
-            Ok(VolumePayload::new())
+            Ok(VolumePayload::default())
         } else {
             Err(VolumeContentError::ObjectNotFound {
                 kind,
@@ -63,27 +62,21 @@ impl<'a> ProjectedKeys<'a> {
         all: BTreeMap<String, Vec<u8>>,
         kind: &'static str,
     ) -> Result<VolumePayload, VolumeContentError> {
+        let mut payload = VolumePayload::default();
+
         let Some(chosen) = self.chosen.filter(|chosen| !chosen.is_empty()) else {
-            all.iter()
-                .try_for_each(|(key, data)| budget.spend(key, data.len()))?;
+            for (key, data) in all {
+                payload.insert(budget, &key, file(data, self.mode))?;
+            }
 
-            return Ok(all
-                .into_iter()
-                .map(|(key, data)| (key, file(data, self.mode)))
-                .collect());
+            return Ok(payload);
         };
-
-        let mut payload = VolumePayload::new();
 
         for item in chosen {
             match all.get(&item.key) {
                 Some(data) => {
-                    budget.spend(&item.path, data.len())?;
-
-                    payload.insert(
-                        item.path.clone(),
-                        file(data.clone(), item.mode.unwrap_or(self.mode)),
-                    );
+                    let mode = item.mode.unwrap_or(self.mode);
+                    payload.insert(budget, &item.path, file(data.clone(), mode))?;
                 }
                 None if self.optional => {}
                 None => {

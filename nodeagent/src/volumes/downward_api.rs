@@ -5,7 +5,7 @@
 use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::{DownwardAPIVolumeFile, Volume as Spec};
 
-use super::atomic::VolumePayload;
+use super::budget::VolumePayload;
 use super::content::{self, VolumeMedium};
 use super::error::VolumeContentError;
 use super::{VolumeError, VolumePlugin, VolumeSetupRequest};
@@ -53,7 +53,7 @@ pub fn payload(
 ) -> Result<VolumePayload, VolumeContentError> {
     let pod = request.pod;
     let downward_values = request.context.downward_values;
-    let mut payload = VolumePayload::new();
+    let mut payload = VolumePayload::default();
 
     for item in items.unwrap_or_default() {
         let text = match (&item.field_ref, &item.resource_field_ref) {
@@ -63,12 +63,8 @@ pub fn payload(
         };
 
         let text = text.map_err(VolumeContentError::DownwardApi)?;
-        request.budget.spend(&item.path, text.len())?;
-
-        payload.insert(
-            item.path.clone(),
-            content::file(text.into_bytes(), item.mode.unwrap_or(mode)),
-        );
+        let file = content::file(text.into_bytes(), item.mode.unwrap_or(mode));
+        payload.insert(request.budget, &item.path, file)?;
     }
 
     Ok(payload)

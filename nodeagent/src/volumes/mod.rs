@@ -230,8 +230,8 @@ async fn set_up_each(
     mut volumes: Vec<&Spec>,
     is_update: bool,
 ) -> Result<(), MountFailure> {
-    // Generated volumes come first: a volume that fails or waits must not keep a token from being renewed.
-    volumes.sort_by_key(|volume| !is_generated(volume));
+    // A volume that waits or uses up the budget must not keep a token from being renewed.
+    volumes.sort_by_key(|spec| (!is_generated(spec), !volume::has_credentials(spec)));
 
     let mut result = Ok(());
     let used = AtomicUsize::new(0);

@@ -12,7 +12,7 @@ use std::path::{Component, Path, PathBuf};
 use k8s_openapi::api::core::v1::{Container, Pod, VolumeMount};
 use proto::cri::Mount;
 
-use super::atomic::VolumePayload;
+use super::budget::VolumePayload;
 use super::error::VolumeError;
 use super::volume::is_generated;
 use crate::model::spec;

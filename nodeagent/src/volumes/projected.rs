@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::{
     Pod, PodCertificateProjection, ServiceAccountTokenProjection, Volume as Spec, VolumeProjection,
 };
 
-use super::atomic::{FileProjection, VolumePayload};
+use super::budget::{FileProjection, VolumePayload};
 use super::content::{self, ProjectedKeys, VolumeMedium};
 use super::error::VolumeContentError;
 use super::{VolumeError, VolumePlugin, VolumeSetupRequest, config_map, downward_api, secret};
@@ -42,7 +42,7 @@ impl VolumePlugin for ProjectedVolume {
                 .expect("the volume matches this type");
 
             let mode = content::mode(source.default_mode);
-            let mut all = VolumePayload::new();
+            let mut all = VolumePayload::default();
 
             for projection in source.sources.iter().flatten().enumerate() {
                 all.extend(payload(request, projection, mode).await?);
@@ -89,7 +89,7 @@ async fn payload(
             .anchors(source)
             .await?;
 
-        return Ok([(source.path.clone(), credential_file(request.pod, anchors, mode))].into());
+        return credentials(request, [(&source.path, anchors)], mode);
     }
 
     if let Some(source) = &projection.pod_certificate {
@@ -116,19 +116,19 @@ async fn certificate(
         projection,
     };
 
-    let (credentials, failure) = shared
+    let (issued, failure) = shared
         .objects
         .certificates
         .get(source, now)
         .await
         .map_err(Box::new)?;
 
-    let is_overdue = now.duration_since(credentials.refresh_at) > OVERDUE;
+    let is_overdue = now.duration_since(issued.refresh_at) > OVERDUE;
 
     if let Some(failure) =
         failure.filter(|failure| is_overdue || matches!(failure, CertificateError::Refused { .. }))
     {
-        let reason = if now > credentials.expires_at {
+        let reason = if now > issued.expires_at {
             "CertificateExpired"
         } else {
             "CertificateOverdueForRefresh"
@@ -142,16 +142,16 @@ async fn certificate(
     let files = [
         (
             &projection.credential_bundle_path,
-            format!("{}{}", credentials.key, credentials.chain),
+            format!("{}{}", issued.key, issued.chain),
         ),
-        (&projection.key_path, credentials.key.clone()),
-        (&projection.certificate_chain_path, credentials.chain.clone()),
+        (&projection.key_path, issued.key.clone()),
+        (&projection.certificate_chain_path, issued.chain.clone()),
     ];
 
-    Ok(files
+    let wanted = files
         .into_iter()
-        .filter_map(|(path, text)| Some((path.clone()?, credential_file(pod, text, mode))))
-        .collect())
+        .filter_map(|(path, text)| Some((path.as_ref()?, text)));
+    credentials(request, wanted, mode)
 }
 
 async fn token(
@@ -181,7 +181,22 @@ async fn token(
         .await;
 
     let token = token.map_err(|error| VolumeContentError::Token(Box::new(error)))?;
-    Ok([(source.path.clone(), credential_file(pod, token, mode))].into())
+    credentials(request, [(&source.path, token)], mode)
+}
+
+/// The payload of credentials, each with its path.
+fn credentials<'a>(
+    request: VolumeSetupRequest<'_>,
+    files: impl IntoIterator<Item = (&'a String, String)>,
+    mode: i32,
+) -> Result<VolumePayload, VolumeContentError> {
+    let mut payload = VolumePayload::default();
+
+    for (path, text) in files {
+        payload.insert(request.budget, path, credential_file(request.pod, text, mode))?;
+    }
+
+    Ok(payload)
 }
 
 fn credential_file(pod: &Pod, text: String, mode: i32) -> FileProjection {
@@ -228,6 +243,26 @@ mod tests {
     use json_tree::json;
 
     use super::*;
+    use crate::volumes::testing::{self, VolumeFixture};
+
+    #[tokio::test]
+    async fn trust_bundles_spend_the_budget() {
+        let fixture = VolumeFixture::new().await;
+        let pem = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n";
+        let bundle = json!({"metadata": {"name": "roots"}, "spec": {"trustBundle": pem}});
+        fixture
+            .api
+            .put("/apis/certificates.k8s.io/v1beta1/clustertrustbundles", bundle);
+
+        // Each directory counts, so the test needs no large bundle.
+        let source = |number| json!({"clusterTrustBundle": {"name": "roots", "path": format!("{}{number}", "a/".repeat(2000))}});
+        let sources: Vec<_> = (0..100).map(source).collect();
+        let mut objects = testing::objects(json!({}));
+        objects["pod"]["spec"]["volumes"] = json!([{"name": "v", "projected": {"sources": sources}}]);
+
+        let refusal = fixture.set_up(&objects).await.expect_err("it is too large");
+        assert!(refusal.contains("exceed 256 MiB"), "{refusal}");
+    }
 
     #[test]
     fn a_token_is_private_if_the_pod_has_a_group_or_one_user() {

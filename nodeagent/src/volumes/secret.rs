@@ -5,7 +5,7 @@
 use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::{Secret, Volume as Spec};
 
-use super::atomic::VolumePayload;
+use super::budget::VolumePayload;
 use super::content::{self, ProjectedKeys, VolumeMedium};
 use super::error::VolumeContentError;
 use super::{VolumeError, VolumePlugin, VolumeSetupRequest};

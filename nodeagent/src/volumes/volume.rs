@@ -79,6 +79,15 @@ pub(super) fn is_generated(volume: &Spec) -> bool {
         || volume.projected.is_some()
 }
 
+/// Whether the volume has a token or a certificate, which expires unless the agent renews it.
+pub(super) fn has_credentials(volume: &Spec) -> bool {
+    let mut sources = volume
+        .projected
+        .iter()
+        .flat_map(|projected| projected.sources.iter().flatten());
+    sources.any(|source| source.service_account_token.is_some() || source.pod_certificate.is_some())
+}
+
 /// The directory that holds the pod's volumes of one type.
 pub(super) fn volumes_dir(pod_dir: &Path, directory: &str) -> PathBuf {
     pod_dir.join("volumes").join(directory)

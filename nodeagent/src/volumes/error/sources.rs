@@ -40,7 +40,7 @@ pub enum VolumeContentError {
     #[error("the files of the volume exceed {} MiB; select fewer keys", .bytes_max >> 20)]
     VolumeTooLarge { bytes_max: usize },
     #[error(
-        "the pod's files from ConfigMaps, Secrets and the downward API exceed {} MiB; select fewer keys",
+        "the files of the pod's volumes exceed {} MiB; select fewer keys",
         .bytes_max >> 20
     )]
     PodTooLarge { bytes_max: usize },
