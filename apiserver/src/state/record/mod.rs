@@ -161,13 +161,9 @@ impl RequestRecord {
             info.verb == "list",
         ));
 
-        // A further page of a list is no list of its own.
-        if info.verb == "list"
-            && peer.is_some()
-            && !uri.query().is_some_and(|query| query.contains("continue="))
-        {
-            let program = agent.split(['/', ' ']).next().unwrap_or_default();
+        let program = agent.split(['/', ' ']).next().unwrap_or_default();
 
+        if peer.is_some() && may_be_polling(info, uri, program) {
             self.server
                 .metrics
                 .activity
@@ -615,5 +611,39 @@ fn sources(headers: &HeaderMap, peer: Option<IpAddr>) -> SourceAddresses {
     SourceAddresses {
         forwarded: forwarded.chain(header("x-real-ip").parse().ok()).collect(),
         peer,
+    }
+}
+
+/// Whether a request is a list that its program should not repeat. A further page is no list of its own, and a list of one name
+/// costs no more than a read. A user cannot change how Kontiki's commands wait.
+fn may_be_polling(info: &RequestInfo, uri: &Uri, program: &str) -> bool {
+    let is_further_page = uri.query().is_some_and(|query| query.contains("continue="));
+
+    info.verb == "list" && info.name.is_empty() && !is_further_page && program != "kontiki"
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::resources::request::info;
+
+    #[test]
+    fn only_whole_lists_of_other_programs_count_as_polling() {
+        for (query, program, expected) in [
+            ("labelSelector=a", "kubectl", true),
+            ("labelSelector=a", "kontiki", false),
+            ("continue=x", "kubectl", false),
+            ("fieldSelector=metadata.name%3Da", "kubelet", false),
+            ("watch=true", "kubectl", false),
+        ] {
+            let path = "/api/v1/namespaces/kube-system/configmaps";
+            let info = info::parse("GET", path, &QueryParams::parse(query));
+            let uri = format!("{path}?{query}").parse().expect("a URI");
+            assert_eq!(
+                may_be_polling(&info, &uri, program),
+                expected,
+                "{query} {program}"
+            );
+        }
     }
 }
