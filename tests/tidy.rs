@@ -34,6 +34,8 @@ mod pod_fields;
 mod printed_commands;
 #[path = "tidy/shell.rs"]
 mod shell;
+#[path = "tidy/stored_objects.rs"]
+mod stored_objects;
 #[path = "tidy/upstream.rs"]
 mod upstream;
 #[path = "tidy/version.rs"]

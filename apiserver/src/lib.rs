@@ -21,7 +21,8 @@
 //! patches and field ownership), `access` (users and permissions), `cel-k8s` (expressions) and `restoration` (objects that are
 //! brought back).
 //!
-//! Three modules serve other components: [`signing`] parses certificate requests for the controllers, [`transfer`] converts
+//! Four modules serve other components: [`stored`] decrypts objects for the readers of the store,
+//! [`signing`] parses certificate requests for the controllers, [`transfer`] converts
 //! objects for import and export, and [`untrusted`] exposes parsers to the fuzzers.
 //!
 //! Upstream: `cmd/kube-apiserver/app`, `pkg/controlplane`.
@@ -35,6 +36,7 @@ mod resources;
 mod server;
 pub mod signing;
 mod state;
+pub mod stored;
 pub mod transfer;
 pub mod untrusted;
 

@@ -144,15 +144,11 @@ fn is_settled(view: &View, writers: InitialWriters) -> bool {
     let has = |resource, namespace, name| view.find(resource, namespace, name).is_some();
 
     let have_conditions = |resource| {
-        let word = b"\"conditions\"";
-
-        view.list(resource, None, None).all(|one| {
-            one.object
-                .bytes
-                .read()
-                .windows(word.len())
-                .any(|part| part == word)
-        })
+        // A new cluster encrypts only Secrets.
+        let mut objects = view
+            .list(resource, None, None)
+            .map(|one| apiserver::stored::decode(&one.object, None));
+        objects.all(|object| object.is_ok_and(|object| object["status"]["conditions"].is_array()))
     };
 
     let of_api = has("apiservices.apiregistration.k8s.io", "", "v1.")

@@ -78,7 +78,6 @@ impl PreparedServer {
             .transpose()?;
 
         let store = open_store(config.data_dir.as_deref(), peers.as_ref()).await?;
-        let moved_from = compare(&config, inventory.as_ref(), &store, &cluster)?;
         let access = std::mem::take(&mut config.access);
         let holder = config.extras.holder.as_ref();
         let read = |dir| sealing::keys(dir, &store, holder, config.accept_unreadable_secrets);
@@ -89,6 +88,7 @@ impl PreparedServer {
             |keys| keys.keyring.clone(),
         );
 
+        let moved_from = compare(&config, inventory.as_ref(), (&store, &keyring), &cluster)?;
         let mut api_config = api_config(&config, &material, access, keyring)?;
 
         api_config.service_cidrs = cluster
@@ -191,7 +191,7 @@ impl PreparedServer {
 fn compare(
     config: &ServerConfig,
     inventory: Option<&CheckedDataDir>,
-    store: &Store,
+    (store, keyring): (&Store, &Keyring),
     cluster: &ClusterSettings,
 ) -> Result<Option<SocketAddr>, Failure> {
     let Some(inventory) = inventory else {
@@ -205,7 +205,7 @@ fn compare(
     inventory.check_settings(store, cluster)?;
 
     if let (Some(node), Some(before)) = (&config.node, last_node(dir)) {
-        node_name::check_renamed(store, &before, (&node.name, node.address))?;
+        node_name::check_renamed(store, keyring, &before, (&node.name, node.address))?;
     }
 
     Ok(inventory.moved_from(config.advertise))
@@ -327,6 +327,7 @@ fn first_settings(config: &ServerConfig, store: &Store) -> Option<json_tree::Val
     }
 
     data["ingress-annotations"] = "apply".into();
+    data["k3s-classes"] = "on-demand".into();
     data[api_objects::datasets::SETTING.0] = "true".into();
     data[api_objects::volume_backups::SETTING.0] = "1h".into();
 

@@ -94,10 +94,10 @@ pub(super) fn weigh(context: &RequestContext, kind: &ServedKind, body: &[u8]) ->
         _ => view.find(&kind.stored_as, context.namespace(), &context.info.path_name),
     };
 
-    let stored = stored.map(|entry| &entry.object.bytes);
+    let stored = stored.map(|entry| &entry.object);
 
-    bodies::pass(body.len() + stored.map_or(0, |bytes| bytes.len()), || {
-        let stored = stored.map(|bytes| bytes.read()).unwrap_or_default();
-        weight::of_body(context.content_type(), body) + weight::of_json(&stored)
+    bodies::pass(body.len() + stored.map_or(0, |object| object.bytes.len()), || {
+        let plain = stored.and_then(|object| context.server.codec.plain(object).ok());
+        weight::of_body(context.content_type(), body) + weight::of_json(&plain.unwrap_or_default())
     })
 }

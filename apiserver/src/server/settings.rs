@@ -3,6 +3,7 @@
 
 use crate::resources::settings::{self, NAME};
 use crate::server::ApiServer;
+use crate::stored;
 use access::{UserInfo, groups, users};
 use axum::body::Body;
 use http::header::CONTENT_TYPE;
@@ -19,11 +20,8 @@ impl ApiServer {
     pub async fn stored_settings(&self) -> Option<Tree> {
         let view = self.inner.store.linearizable().await.ok()?;
 
-        let stored = view
-            .entry(&settings::key())
-            .and_then(|entry| serde_json::from_slice(&entry.object.bytes.read()).ok());
-
-        Some(stored.map_or(Tree::Null, |stored: Tree| stored["data"].clone()))
+        let stored = stored::own_config_map(&view, settings::NAME);
+        Some(stored.map_or(Tree::Null, |(map, _)| map["data"].clone()))
     }
 
     /// Changes settings, and applies them to this server before it returns. The result is false after a failure that may pass.

@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use api_objects::images::PushedImageRecord;
+use apiserver::stored::own_config_map;
 use command::failure::{Failure, FailureCode};
 use futures::future::BoxFuture;
 use jiff::{SignedDuration, Timestamp};
@@ -113,11 +114,9 @@ struct QuorumCheck(Option<JoinHandle<Option<(Timestamp, LoadedState)>>>);
 
 /// Whether a cluster is a copy for a rehearsal.
 pub fn is_copy(view: &View) -> bool {
-    let Some(entry) = view.find("configmaps", "kube-system", apiserver::SETTINGS_NAME) else {
+    let Some((settings, _)) = own_config_map(view, apiserver::SETTINGS_NAME) else {
         return false;
     };
-
-    let settings: json_tree::Value = serde_json::from_slice(&entry.object.bytes.read()).unwrap_or_default();
 
     settings["data"][api_objects::rehearsal::SETTING]
         .as_str()
@@ -138,14 +137,15 @@ pub fn refuse_in_copy(view: &View) -> Result<(), Failure> {
 impl BackupSchedule {
     /// Reads the schedule of a cluster. A copy has none.
     pub fn of(view: &View) -> Result<Option<Self>, Failure> {
-        let entry = view.find("configmaps", "kube-system", CONFIG_MAP);
+        if is_copy(view) {
+            return Ok(None);
+        }
 
-        let Some(entry) = entry.filter(|_| !is_copy(view)) else {
+        let Some((object, _)) = own_config_map(view, CONFIG_MAP) else {
             return Ok(None);
         };
 
-        let read = serde_json::from_slice::<json_tree::Value>(&entry.object.bytes.read())
-            .and_then(|object| Self::deserialize(&object["data"]));
+        let read = Self::deserialize(&object["data"]);
 
         let valid = read.ok().filter(|read| {
             (read.directory.is_absolute() || is_url(&read.directory))

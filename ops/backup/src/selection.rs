@@ -12,7 +12,7 @@ mod volumes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use access::seal::{AssociatedData, Keyring};
+use access::seal::Keyring;
 use api_objects::ids::VolumeName;
 use api_objects::kept::DatasetLineage;
 use api_objects::tree::str_at;
@@ -127,20 +127,7 @@ struct RestoreEncoder<'a> {
 
 /// Decodes a stored object, and first decrypts it if necessary. Returns `None` if its key is missing or it is damaged.
 pub fn open(object: &StoredObject, keyring: Option<&Keyring>) -> Option<Value> {
-    if object.sealing.is_none() {
-        return serde_json::from_slice(&object.bytes.read()).ok();
-    }
-
-    let associated_data = AssociatedData {
-        resource: &object.key.resource,
-        namespace: &object.key.namespace,
-        name: &object.key.name,
-        uid: &object.uid,
-    };
-
-    let sealed = object.bytes.read();
-    let plain = keyring?.open(associated_data, &sealed).ok()?;
-    serde_json::from_slice(&plain).ok()
+    apiserver::stored::decode(object, keyring).ok()
 }
 
 /// What a restore of the whole cluster makes valid again or runs again. `reader` has loaded the state `then` for the moment `at`.

@@ -412,9 +412,7 @@ pub fn last_node(dir: &Path) -> Option<String> {
 
 /// The text of the cluster's settings, as worker nodes get it when they join.
 fn stored_settings(store: &Store) -> Option<String> {
-    let view = store.view();
-    let entry = view.find("configmaps", "kube-system", joining::CONFIG_MAP)?;
-    let object: json_tree::Value = serde_json::from_slice(&entry.object.bytes.read()).ok()?;
+    let (object, _) = apiserver::stored::own_config_map(&store.view(), joining::CONFIG_MAP)?;
 
     object["data"][cluster::FILE].as_str().map(str::to_owned)
 }

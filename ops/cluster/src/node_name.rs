@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use access::seal::Keyring;
 use command::failure::{Failure, FailureCode};
 use controller_runtime::ResourceType;
 use k8s::k8s_openapi::api::core::v1::Node;
@@ -33,7 +34,12 @@ pub async fn taken(
 ///
 /// # Errors
 /// Another host has the new name.
-pub fn check_renamed(store: &Store, before: &str, (name, address): (&str, IpAddr)) -> Result<(), Failure> {
+pub fn check_renamed(
+    store: &Store,
+    keyring: &Keyring,
+    before: &str,
+    (name, address): (&str, IpAddr),
+) -> Result<(), Failure> {
     if before == name {
         return Ok(());
     }
@@ -42,7 +48,8 @@ pub fn check_renamed(store: &Store, before: &str, (name, address): (&str, IpAddr
 
     let known = view
         .find("nodes", "", name)
-        .and_then(|entry| serde_json::from_slice(&entry.object.bytes.read()).ok());
+        .and_then(|entry| apiserver::stored::decode(&entry.object, Some(keyring)).ok())
+        .and_then(|node| json_tree::from_value(node).ok());
 
     known
         .and_then(|known| conflict(known, name, address))

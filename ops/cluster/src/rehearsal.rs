@@ -17,9 +17,10 @@ use std::path::Path;
 use std::sync::Arc;
 
 use access::pki::{CertificateAuthority, JoinToken};
-use access::seal::{AssociatedData, Keyring, OsRandom};
+use access::seal::{Keyring, OsRandom};
 use api_objects::images::PushedImageRecord;
 use api_objects::tree::{remove, set};
+use apiserver::stored;
 use apiserver::transfer::StorageConverter;
 use command::failure::{Failure, FailureCode, FailureContext as _};
 use command::private_file::write_private;
@@ -257,25 +258,9 @@ impl Reencryptor<'_> {
 
         let mut object: StoredObject = entry.object.clone();
 
-        let Key {
-            resource,
-            namespace,
-            name,
-        } = &entry.object.key;
-
-        let bond = || AssociatedData {
-            resource,
-            namespace,
-            name,
-            uid: &entry.object.uid,
-        };
-
-        let mut bytes = match self.old.filter(|_| object.sealing.is_some()) {
-            Some(old) => old
-                .open(bond(), &object.bytes.read())
-                .step(&format!("cannot decrypt {}", object.key))?,
-            None => object.bytes.read().into_owned(),
-        };
+        let mut bytes = stored::plain(&entry.object, self.old)
+            .step(&format!("cannot decrypt {}", object.key))?
+            .into_owned();
 
         if is_owned {
             bytes = String::from_utf8_lossy(&bytes)
@@ -290,7 +275,9 @@ impl Reencryptor<'_> {
         }
 
         if object.sealing.is_some() {
-            bytes = self.new.seal(bond(), &bytes, &mut OsRandom);
+            bytes = self
+                .new
+                .seal(stored::identity(&entry.object), &bytes, &mut OsRandom);
             object.sealing = Some(self.new.current().into());
         }
 

@@ -416,11 +416,8 @@ fn public_key(private: &str) -> Option<String> {
 
 fn note_settings(server: &Path, view: &View, report: &mut ExportReport) -> Result<(), Failure> {
     let cluster = ClusterSettings::read(server)?.unwrap_or_default();
-    let stored = view.find("configmaps", "kube-system", apiserver::SETTINGS_NAME);
-
-    let stored = stored
-        .and_then(|entry| json_tree::parse(&entry.object.bytes.read()).ok())
-        .unwrap_or_default();
+    let stored = apiserver::stored::own_config_map(view, apiserver::SETTINGS_NAME);
+    let stored = stored.map(|(map, _)| map).unwrap_or_default();
 
     let settings: BTreeMap<&str, &str> = entries_at(&stored, "data")
         .into_iter()

@@ -369,7 +369,8 @@ impl ObjectHistory<'_> {
 
             weight += previous
                 .as_ref()
-                .map_or(0, |entry| weight::of_json(&entry.object.bytes.read()));
+                .and_then(|entry| self.context.server.codec.plain(&entry.object).ok())
+                .map_or(0, |plain| weight::of_json(&plain));
 
             let older = self.tree(previous.as_ref()).map_err(std::io::Error::other)?;
             let newer = std::mem::replace(&mut newer, older.clone());

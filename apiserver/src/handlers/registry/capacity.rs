@@ -1,9 +1,9 @@
 //! Refuses writes for which the disk or the memory limit has no room, unless the cluster needs them to recover.
 //! One namespace cannot take the last part of the memory limit from the others.
 
-use crate::resources::settings;
 use crate::resources::status::{ApiError, ApiResult};
 use crate::state::context::RequestContext;
+use crate::stored;
 use access::users;
 use mvcc::{Key, StoredObject, View, WriteOperation};
 use std::collections::BTreeMap;
@@ -69,7 +69,7 @@ pub(super) fn check(context: &RequestContext, operations: &[WriteOperation]) -> 
 
     let is_exempt = |operation: &WriteOperation| {
         // The limit itself can always be changed.
-        settings::is_own(operation.key())
+        stored::is_own(operation.key())
             || (is_urgent(context, operation) && is_bounded(context, &view, operation))
     };
 

@@ -374,10 +374,10 @@ fn resources(
 
 impl RestoreSet {
     fn select(&mut self, context: &RequestContext, entry: &Arc<Entry>) -> ApiResult<()> {
-        context.spend(weight::of_json(&entry.object.bytes.read()))?;
-
         // The error names a missing key.
-        context.server.codec.plain(&entry.object)?;
+        let plain = context.server.codec.plain(&entry.object)?;
+        context.spend(weight::of_json(&plain))?;
+
         self.selected.push(entry.clone());
         Ok(())
     }

@@ -109,19 +109,11 @@ pub(crate) fn key() -> Key {
     Key::new("configmaps", "kube-system", NAME)
 }
 
-/// Whether an object is one of the ConfigMaps that the servers read before they have any key or setting.
-pub(crate) fn is_own(key: &Key) -> bool {
-    &*key.resource == "configmaps" && &*key.namespace == "kube-system" && key.name.starts_with("kontiki-")
-}
-
 impl LiveSettings {
     /// The settings in a view. A value that another version has stored and this one does not understand has no effect.
     pub(crate) fn of(view: &View) -> Self {
-        let stored = view
-            .entry(&key())
-            .and_then(|entry| serde_json::from_slice(&entry.object.bytes.read()).ok());
-
-        let stored: Tree = stored.unwrap_or_default();
+        let stored = crate::stored::own_config_map(view, NAME);
+        let stored: Tree = stored.map(|(map, _)| map).unwrap_or_default();
 
         let mut settings = Self {
             applies_annotations: false,
@@ -196,7 +188,9 @@ impl LiveSettings {
             "ingress-shared-hosts" if matches!(value, "warn" | "refuse") => {}
             "ingress-shared-hosts" => return Err("must be warn or refuse".to_owned()),
             // The leader or the endpoints for images read them.
-            "ingress-external-names" | "k3s-classes" | "share-images" => {
+            "k3s-classes" if matches!(value, "true" | "false" | "on-demand") => {}
+            "k3s-classes" => return Err("must be true, false or on-demand".to_owned()),
+            "ingress-external-names" | "share-images" => {
                 value.parse::<bool>().map_err(|_| "must be true or false")?;
             }
             "memory-limit" => {

@@ -10,7 +10,8 @@ use crate::resources::storage::depth;
 use crate::resources::storage::empties;
 use crate::resources::storage::layout::{PrintedObject, attributes, write_tree};
 use crate::resources::storage::recent::RecentTexts;
-use access::seal::{AssociatedData, Keyring, OsRandom};
+use crate::stored;
+use access::seal::{Keyring, OsRandom};
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use jiff::Timestamp;
@@ -130,8 +131,7 @@ impl StorageCodec {
 
     /// The keys, if the object is to be encrypted.
     fn keyring_for(&self, key: &Key) -> Option<&Keyring> {
-        let is_chosen =
-            || self.encrypted.load().contains(&*key.resource) && !crate::resources::settings::is_own(key);
+        let is_chosen = || self.encrypted.load().contains(&*key.resource) && !stored::is_own(key);
 
         self.keyring
             .as_deref()
@@ -143,7 +143,7 @@ impl StorageCodec {
             return object;
         };
 
-        let sealed = keyring.seal(bond(&object), &object.bytes.read(), &mut OsRandom);
+        let sealed = keyring.seal(stored::identity(&object), &object.bytes.read(), &mut OsRandom);
         let sealing = Keyring::id_of(&sealed).map(Arc::from);
 
         StoredObject {
@@ -246,20 +246,8 @@ impl StorageCodec {
 
     /// The stored bytes of an object, decrypted if necessary.
     pub fn plain<'a>(&self, object: &'a StoredObject) -> ApiResult<Cow<'a, [u8]>> {
-        if object.sealing.is_none() {
-            return Ok(object.bytes.read());
-        }
-
-        let opened = match &self.keyring {
-            Some(keyring) => keyring
-                .open(bond(object), &object.bytes.read())
-                .map_err(|error| error.to_string()),
-            None => Err("there is no key to decrypt it".to_owned()),
-        };
-
-        opened
-            .map(Cow::Owned)
-            .map_err(|why| ApiError::Internal(corrupt(object, &why)))
+        stored::plain(object, self.keyring.as_deref())
+            .map_err(|error| ApiError::Internal(corrupt(object, &error.to_string())))
     }
 
     /// Whether the object cannot be decrypted, and this server was started to accept that.
@@ -564,16 +552,6 @@ fn path(object: &StoredObject) -> String {
     } = &object.key;
 
     format!("/registry/{resource}/{namespace}/{name}")
-}
-
-/// The identity that the ciphertext is bound to.
-fn bond(object: &StoredObject) -> AssociatedData<'_> {
-    AssociatedData {
-        resource: &object.key.resource,
-        namespace: &object.key.namespace,
-        name: &object.key.name,
-        uid: &object.uid,
-    }
 }
 
 /// The tree of a version that is not too deep. Its bytes are checked unless they are known to be canonical.

@@ -10,12 +10,13 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use access::seal::{AssociatedData, Keyring, OsRandom};
+use access::seal::{Keyring, OsRandom};
 use api_objects::datasets::Dataset;
 use api_objects::directories;
 use api_objects::images::{PUSHED, named_in};
 use api_objects::provisioning::FILLED_BY;
 use api_objects::tree::{list_at, remove, set, str_at};
+use apiserver::stored;
 use apiserver::transfer::StorageConverter;
 use command::failure::{Failure, FailureCode, FailureContext as _};
 use json_tree::{Value, json};
@@ -151,7 +152,7 @@ fn mismatch(view: &View, keyring: &Keyring, authority: &str) -> Option<String> {
         .peekable();
 
     if sealed.peek().is_some() {
-        let closed = sealed.find(|entry| plain(&entry.object, keyring).is_none())?;
+        let closed = sealed.find(|entry| stored::plain(&entry.object, Some(keyring)).is_err())?;
         return Some(format!("they do not decrypt {}", closed.object.key));
     }
 
@@ -448,25 +449,12 @@ fn with_object(entry: &Entry, object: StoredObject) -> Arc<Entry> {
 }
 
 fn resealed(object: &StoredObject, keyring: &Keyring, own_keyring: &Keyring) -> StoredObject {
-    let plain = plain(object, keyring).expect("the keys open every object of the state");
-    let sealed = own_keyring.seal(identity(object), &plain, &mut OsRandom);
+    let plain = stored::plain(object, Some(keyring)).expect("the keys open every object of the state");
+    let sealed = own_keyring.seal(stored::identity(object), &plain, &mut OsRandom);
 
     StoredObject {
         sealing: Keyring::id_of(&sealed).map(Arc::from),
         bytes: sealed.into(),
         ..object.clone()
-    }
-}
-
-fn plain(object: &StoredObject, keyring: &Keyring) -> Option<Vec<u8>> {
-    keyring.open(identity(object), &object.bytes.read()).ok()
-}
-
-fn identity(object: &StoredObject) -> AssociatedData<'_> {
-    AssociatedData {
-        resource: &object.key.resource,
-        namespace: &object.key.namespace,
-        name: &object.key.name,
-        uid: &object.uid,
     }
 }

@@ -86,10 +86,8 @@ pub(crate) async fn publish(client: Client, store: Store, own: ServerNames, host
 
 /// Whether the cluster has had three voters since it last had only one.
 pub fn had_three_voters(store: &Store) -> bool {
-    let view = store.view();
-    let stored = view.find("configmaps", NAMESPACE, SERVERS);
-    let stored = stored.and_then(|entry| serde_json::from_slice::<Value>(&entry.object.bytes.read()).ok());
-    stored.is_some_and(|stored| stored["metadata"]["annotations"][HAD_THREE].is_string())
+    let stored = apiserver::stored::own_config_map(&store.view(), SERVERS);
+    stored.is_some_and(|(map, _)| map["metadata"]["annotations"][HAD_THREE].is_string())
 }
 
 /// Whether a witness has had a vote, and is no longer a member.

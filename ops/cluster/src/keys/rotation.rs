@@ -22,7 +22,7 @@ use command::failure::{Failure, FailureCode, FailureContext};
 use controller_runtime::{Client, PatchKind, ResourceType, panics};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
-use json_tree::{Value, json};
+use json_tree::json;
 use kontiki_backup::schedule::BackupRunner;
 use raft_store::{Interest, Key, Store, View};
 use serde::{Deserialize, Serialize};
@@ -121,13 +121,9 @@ pub struct ServerKeys {
 impl KeyOffer {
     /// The offer in a view, with the revision of its ConfigMap.
     fn of(view: &View) -> Option<(Self, String)> {
-        let entry = view.find("configmaps", NAMESPACE, NAME)?;
-        let object: Value = serde_json::from_slice(&entry.object.bytes.read()).ok()?;
+        let (object, revision) = apiserver::stored::own_config_map(view, NAME)?;
 
-        Some((
-            Self::deserialize(&object["data"]).ok()?,
-            entry.revision.to_string(),
-        ))
+        Some((Self::deserialize(&object["data"]).ok()?, revision.to_string()))
     }
 
     fn step(&self) -> String {

@@ -314,12 +314,9 @@ pub fn own_handle(store: &Store) -> Option<String> {
 
 /// The names that the servers have published, by their numbers. They are known also without a quorum.
 pub(crate) fn names(store: &Store) -> BTreeMap<String, String> {
-    let view = store.view();
-    let stored = view.find("configmaps", "kube-system", SERVERS);
-
-    let stored: Value = stored
-        .and_then(|entry| serde_json::from_slice(&entry.object.bytes.read()).ok())
-        .unwrap_or_default();
+    let Some((stored, _)) = apiserver::stored::own_config_map(&store.view(), SERVERS) else {
+        return BTreeMap::new();
+    };
 
     let entries = stored["data"].as_object().into_iter().flatten();
 

@@ -44,9 +44,8 @@ pub(super) fn key(name: &str) -> Key {
 
 /// The data and the revision of a ConfigMap of Kontiki. These are never encrypted.
 pub(super) fn stored(view: &View, name: &str) -> Option<(Value, u64)> {
-    let entry = view.entry(&key(name))?;
-    let object: Value = serde_json::from_slice(&entry.object.bytes.read()).unwrap_or_default();
-    Some((object["data"].clone(), entry.revision.0))
+    let (object, revision) = apiserver::stored::own_config_map(view, name)?;
+    Some((object["data"].clone(), revision.0))
 }
 
 /// Creates a ConfigMap, or replaces the one at a revision.

@@ -354,10 +354,11 @@ impl ObjectLookup for DecryptingView {
     }
 }
 
-/// Searching the bytes costs a fraction of decoding them.
+/// Searching the bytes costs a fraction of decoding them. An encrypted object may contain anything.
 pub(super) fn may_contain(entry: &Entry, text: &str) -> bool {
-    entry.object.sealing.is_some()
-        || std::str::from_utf8(&entry.object.bytes.read()).is_ok_and(|json| json.contains(text))
+    apiserver::stored::plain(&entry.object, None).map_or(true, |json| {
+        std::str::from_utf8(&json).is_ok_and(|json| json.contains(text))
+    })
 }
 
 fn versioned(state: &DecryptingView, entry: &Entry) -> Option<Value> {

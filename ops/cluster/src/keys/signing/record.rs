@@ -125,11 +125,11 @@ impl RotationRecord {
 
     /// The ConfigMap as this server has it, which costs no request.
     pub(super) fn in_view(view: &View) -> Option<Self> {
-        let entry = view.find("configmaps", NAMESPACE, NAME)?;
-        let map: ConfigMap = serde_json::from_slice(&entry.object.bytes.read()).unwrap_or_default();
+        let (object, revision) = apiserver::stored::own_config_map(view, NAME)?;
+        let map: ConfigMap = json_tree::from_value(object).unwrap_or_default();
 
         Some(Self {
-            version: Some(entry.revision.to_string()),
+            version: Some(revision.to_string()),
             data: map.data.unwrap_or_default(),
         })
     }
