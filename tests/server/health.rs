@@ -19,6 +19,9 @@ use tests::wait::Wait;
 
 const WAIT: Wait = Wait::seconds(120).every_ms(400);
 const STATUS: &str = "/kontiki/v1/status";
+/// The checks read these from the store, so all tests run with them encrypted.
+const ENCRYPTED: &str =
+    "encrypt-resources=configmaps,events,nodes,persistentvolumeclaims,pods,services,deployments.apps";
 const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
 /// Three servers on the loopback address. Each has a working directory and a disk of its own.
@@ -32,6 +35,7 @@ struct Servers {
 #[tokio::test]
 async fn every_server_names_the_faults_of_each() -> Result<()> {
     let mut servers = Servers::start()?;
+    encrypt(&servers.all[0].endpoint.kubeconfig)?;
     servers.agree("").await?;
     a_backup_fails_on_one_follower(&servers).await?;
     a_disk_is_slow_and_then_fails(&servers).await?;
@@ -172,6 +176,7 @@ async fn a_full_disk_is_announced_and_explains_refused_writes() -> Result<()> {
     server.data = disk.root().join("data");
     server.serve(server.with_flags(&[&LOOPBACK[..], &["--name=s"]].concat())?)?;
     let mut api = server.api().await?;
+    encrypt(&server.endpoint.kubeconfig)?;
     becomes(&mut api, "").await?;
 
     let free = fetched(&mut api).await?["servers"][0]["disks"][0]["freeBytes"]
@@ -225,6 +230,7 @@ async fn a_full_disk_is_announced_and_explains_refused_writes() -> Result<()> {
 async fn a_server_for_tests_names_what_strains_it() -> Result<()> {
     let dev = DevServer::start(&["--no-controllers"])?;
     let mut api = ApiAccess::read(&dev.kubeconfig)?.connect().await?;
+    encrypt(&dev.kubeconfig)?;
     let (code, said) = status(&["--kubeconfig".as_ref(), &dev.kubeconfig])?;
 
     ensure!(
@@ -282,6 +288,73 @@ async fn a_server_for_tests_names_what_strains_it() -> Result<()> {
     );
 
     Ok(())
+}
+
+#[tokio::test]
+async fn a_tenant_who_writes_much_hides_no_finding() -> Result<()> {
+    let dev = DevServer::start(&["--no-controllers"])?;
+    let mut api = ApiAccess::read(&dev.kubeconfig)?.connect().await?;
+    encrypt(&dev.kubeconfig)?;
+
+    for namespace in ["hog", "shop"] {
+        let named = |name| json!({"metadata": {"name": name}});
+        write(&mut api, Method::POST, "/api/v1/namespaces", &named(namespace)).await?;
+        write(
+            &mut api,
+            Method::POST,
+            &format!("/api/v1/namespaces/{namespace}/serviceaccounts"),
+            &named("default"),
+        )
+        .await?;
+
+        let pods = format!("/api/v1/namespaces/{namespace}/pods");
+        let mut pod = write(&mut api, Method::POST, &pods, &pod("web", "")).await?;
+        let container = json!({"name": "c", "state": {"waiting": {"reason": "CrashLoopBackOff"}}});
+        pod["status"] = json!({"phase": "Running", "containerStatuses": [container]});
+        write(&mut api, Method::PUT, &format!("{pods}/web/status"), &pod).await?;
+    }
+
+    for number in 0..18 {
+        let large = pod(&format!("large-{number}"), &"x".repeat(1_000_000));
+        write(&mut api, Method::POST, "/api/v1/namespaces/hog/pods", &large).await?;
+    }
+
+    let found = named(&fetched(&mut api).await?);
+
+    for expected in [
+        "PodCrashLooping pod/shop/web",
+        "PodCrashLooping pod/hog/web",
+        "NamespacePartlyChecked namespace/hog",
+    ] {
+        ensure!(found.contains(expected), "{expected} in {found:?}");
+    }
+
+    ensure!(
+        !found
+            .iter()
+            .any(|one| one.starts_with("CheckIncomplete") || one.ends_with("namespace/shop")),
+        "{found:?}"
+    );
+    Ok(())
+}
+
+fn pod(name: &str, argument: &str) -> Value {
+    json!({"metadata": {"name": name}, "spec": {"containers": [{"name": "c", "image": "web", "args": [argument]}]}})
+}
+
+async fn write(api: &mut ApiConnection, method: Method, path: &str, object: &Value) -> Result<Value> {
+    let (code, written) = api.send(method, path, Some(object)).await?;
+    ensure!(code.is_success(), "{code} {written}");
+    Ok(written)
+}
+
+fn encrypt(kubeconfig: &Path) -> Result<()> {
+    succeed(
+        Command::new(kontiki()?)
+            .args(["config", "set", ENCRYPTED, "--kubeconfig"])
+            .arg(kubeconfig),
+    )
+    .map(drop)
 }
 
 impl Servers {

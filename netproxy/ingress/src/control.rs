@@ -38,7 +38,7 @@ use netproxy::shares::FairSemaphore;
 use netproxy::views::{CacheGroup, NAMESPACES, SERVICES, UntypedObject, items};
 use tokio_util::sync::CancellationToken;
 
-use crate::config::{CompiledConfig, SECRETS, SOURCE};
+use crate::config::{CompiledConfig, SOURCE};
 use context::GATEWAY_GROUP;
 pub(crate) use context::{CachedObject, PlanInputKind};
 pub use ingresses::foreign_because;
@@ -140,25 +140,22 @@ pub struct CompiledIngress {
     pub is_closed: bool,
 }
 
-/// The Ingresses that have compiled rules. It reads no keys.
-///
-/// # Errors
-/// The stored configurations cannot be listed.
-pub async fn compiled(client: &Client) -> Result<Vec<CompiledIngress>, kube::Error> {
-    let secrets = client.list_metadata(&SECRETS, INGRESS_NAMESPACE).await?.items;
+impl CompiledIngress {
+    /// The Secret that has the configuration of an Ingress, if Kontiki serves that.
+    pub fn secret(ingress: &ObjectKey) -> ObjectKey {
+        ObjectKey::new(INGRESS_NAMESPACE, plan::name_of(PlanInputKind::Ingress, ingress))
+    }
 
-    let described = secrets.iter().filter_map(|secret| {
-        let state = secret.metadata.labels.get(PROTECTION).map(String::as_str);
-        let ingress = ingress_of(&secret.metadata)?;
+    /// Reads the labels of that Secret, which are available without decrypting it.
+    pub fn new<'a>(ingress: ObjectKey, mut labels: impl Iterator<Item = (&'a str, &'a str)>) -> Self {
+        let state = labels.find_map(|(name, value)| (name == PROTECTION).then_some(value));
 
-        Some(CompiledIngress {
+        Self {
             ingress,
             is_unprotected: state == Some("ignored"),
             is_closed: state == Some("closed"),
-        })
-    });
-
-    Ok(described.collect())
+        }
+    }
 }
 
 fn ingress_of(secret: &ObjectMetadata) -> Option<ObjectKey> {

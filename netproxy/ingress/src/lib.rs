@@ -34,7 +34,7 @@ mod template;
 
 pub use certificates::{CertificateValidity, check_pair, validity};
 pub use control::{
-    CONTROLLER, CompiledIngress, NO_LONGER_SERVED, NOT_SERVED_SINCE, STATUS_MANAGER, compiled, control,
+    CONTROLLER, CompiledIngress, NO_LONGER_SERVED, NOT_SERVED_SINCE, STATUS_MANAGER, control,
     foreign_because, held_hosts, ingress_class, remove,
 };
 pub use offline::{OfflineIngress, ReportedStatus};

@@ -54,6 +54,14 @@ ends() {
 admin_on() { on "$1" "$KONTIKI" "${@:2}" --data-dir "$FOLDER/$1"; }
 admin() { admin_on server-0 "$@"; }
 
+# encrypt_all: encrypts the resources that a status reads from the store and the history.
+encrypt_all() {
+    local core=configmaps,events,nodes,persistentvolumeclaims,persistentvolumes,pods,services
+    local workloads=daemonsets.apps,deployments.apps,replicasets.apps,statefulsets.apps,jobs.batch
+    local others=endpointslices.discovery.k8s.io,ingresses.networking.k8s.io,leases.coordination.k8s.io
+    "$KONTIKI" config set "encrypt-resources=$core,$workloads,$others" --kubeconfig "$KUBECONFIG" >/dev/null
+}
+
 # other_image: writes other.tar, an image with the programs of busybox and another digest than that in the cache.
 other_image() {
     mkdir -p other/bin

@@ -29,6 +29,7 @@ define() {
 }
 ROOT=/var/lib/kontiki/volumes
 
+encrypt_all
 shows '*default*' kubectl get serviceaccounts
 site web server-0
 shows '' findings

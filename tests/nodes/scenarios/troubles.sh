@@ -212,6 +212,7 @@ repair_controllers() { restart; }
 # A cluster without troubles: a pod that a NetworkPolicy isolates, a volume, a nameserver, and verified backups.
 openssl req -x509 -newkey rsa:2048 -nodes -keyout webhook.key -out webhook.crt -subj /CN=webhook \
     -addext "subjectAltName=IP:$mocks" -addext basicConstraints=CA:FALSE 2>/dev/null
+encrypt_all
 serve server-0 storage server-0 "$FOLDER/disks"
 serve agent-0 unwell "$mocks" "$FOLDER"
 kubectl -n kube-system create configmap kube-dns --from-literal "upstreamNameservers=[\"$mocks:5353\"]"

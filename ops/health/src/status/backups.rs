@@ -15,8 +15,9 @@ use kontiki_backup::files::is_url;
 use kontiki_backup::folder::cluster_of;
 use kontiki_backup::request::BackupReport;
 use kontiki_backup::schedule::{BackupRunner, BackupSchedule};
+use values::command_line;
 
-use super::advice::{ServerSelector, quoted, span};
+use super::advice::{ServerSelector, span};
 use super::catalog::FindingName;
 use super::finding::HealthFinding;
 
@@ -349,7 +350,7 @@ impl BackupListing {
 
         let noted = self.damage.first().map(|note| note.summary.clone());
         let summary = noted.or_else(|| of_schedule.map(Failure::summary))?;
-        let command = format!("kontiki backup verify {}", quoted(directory.as_ref()?.display()));
+        let command = command_line!("kontiki backup verify {}", directory.as_ref()?);
 
         Some(server.finding(
             FindingName::BackupDamaged,
@@ -448,7 +449,7 @@ pub(super) fn recommendation(reports: &[&BackupReport], now: Timestamp) -> Optio
         )),
         Some(_) if recent.iter().any(|(_, is_verified)| *is_verified) => None,
         Some((dir, _)) => {
-            let fix = format!("kontiki backup verify --boot {}", quoted(dir.display()));
+            let fix = command_line!("kontiki backup verify --boot {}", dir);
 
             Some(HealthFinding::new(
                 FindingName::BackupNotVerified,

@@ -6,10 +6,11 @@ use std::collections::BTreeMap;
 use jiff::Timestamp;
 use raft_store::backup::FrozenState;
 use raft_store::{Key, WriteOrigin};
+use values::command_line;
 
 use super::advice::{arguments, subject};
 use super::catalog::FindingName;
-use super::finding::HealthFinding;
+use super::finding::{HealthFinding, in_turns};
 use kontiki_cluster::manifests::ManifestStatus;
 
 /// Number of changes that are looked at, and their greatest age.
@@ -86,20 +87,16 @@ fn rivals<'a>(writes: impl Iterator<Item = (&'a Key, &'a WriteOrigin)>) -> Vec<H
         let [one, other] = rivals.map(|(client, user)| format!("{client} ({user})"));
         let what = format!("{one} and {other} keep overwriting {object}");
 
-        let fix = format!(
-            "let only one of them set the field: kontiki history {}",
-            arguments(resource, namespace, name)
-        );
+        let history = command_line!("kontiki history {}", arguments(resource, namespace, name));
+        let fix = format!("let only one of them set the field: {history}");
 
         HealthFinding::new(FindingName::WritersFighting, object, what, fix)
     };
 
-    writers
-        .into_iter()
-        .filter(|(_, turns)| turns.len() > TURNS_MIN)
-        .take(NAMED_MAX)
-        .map(finding)
-        .collect()
+    let fights = writers.into_iter().filter(|(_, turns)| turns.len() > TURNS_MIN);
+    let mut found = in_turns(fights.map(finding), |finding| &finding.subject);
+    found.truncate(NAMED_MAX);
+    found
 }
 
 #[cfg(test)]

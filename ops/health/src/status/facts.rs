@@ -8,7 +8,7 @@ use super::advice::{LOG, RECOVER};
 use super::catalog::{ClusterHealth, FindingName};
 use super::error::FactError;
 use super::finding::{HealthFinding, merged};
-use super::served::ObjectInspection;
+use super::served::{ObjectInspection, SEVERAL_CHECKS};
 use super::servers::MemberFacts;
 use super::summary::ServerSummary;
 use super::{backups, content, incidents};
@@ -139,11 +139,16 @@ impl ClusterFacts {
         {
             found.extend(inspection.findings.iter().chain(writers).cloned());
 
+            // A fault that fails several checks also keeps the manifests from being read.
+            let is_explained = inspection.workers.is_none()
+                || inspection
+                    .findings
+                    .iter()
+                    .any(|finding| finding.subject == SEVERAL_CHECKS);
+
             match manifests {
                 Ok(files) => found.extend(content::of_manifests(files)),
-                Err(why) if inspection.workers.is_some() => {
-                    found.push(HealthFinding::unchecked("manifests", why, LOG))
-                }
+                Err(why) if !is_explained => found.push(HealthFinding::unchecked("manifests", why, LOG)),
                 Err(_) => {}
             }
         }

@@ -232,6 +232,11 @@ impl ServerChecks {
         }
     }
 
+    /// The keys with which this server encrypts objects.
+    pub(super) fn keyring(&self) -> Option<Arc<Keyring>> {
+        self.parts.keyring.clone()
+    }
+
     async fn probe(&self) -> Vec<PeerLink> {
         let Some(links) = &self.links else {
             return Vec::new();

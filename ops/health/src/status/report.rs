@@ -22,7 +22,7 @@ use super::error::FactError;
 use super::facts::{ApiFacts, ClusterFacts, ClusterStatus};
 use super::finding::HealthFinding;
 use super::own::{CONTACT_MAX, ServerChecks, ServerFacts, ServerParts};
-use super::served::{CheckContext, ObjectInspector};
+use super::served::{CheckAccess, CheckContext, ObjectInspector};
 use super::servers::{MemberFacts, wrong_clocks};
 use super::summary::ServerSummary;
 use super::{content, metrics};
@@ -335,12 +335,16 @@ impl HealthReporter {
             has_schedule: self.0.own.schedule().is_some(),
         };
 
+        let access = CheckAccess {
+            client: client.clone(),
+            store: store.clone(),
+            keyring: self.0.own.keyring(),
+        };
+
         let api = controller_runtime::Client::new(client.clone());
 
         let (inspection, manifests) = tokio::join!(
-            self.0
-                .inspector
-                .inspect((client.clone(), store.clone()), circumstances),
+            self.0.inspector.inspect(access, circumstances),
             tokio::time::timeout(MANIFESTS_WAIT_MAX, manifest_states(&api))
         );
 
@@ -381,9 +385,7 @@ impl HealthReporter {
 }
 
 fn copy_of(store: &Store) -> Option<String> {
-    let view = store.view();
-    let entry = view.find("configmaps", "kube-system", apiserver::SETTINGS_NAME)?;
-    let settings: Value = serde_json::from_slice(&entry.object.bytes.read()).ok()?;
+    let (settings, _) = apiserver::stored::own_config_map(&store.view(), apiserver::SETTINGS_NAME)?;
     let original = settings["data"][api_objects::rehearsal::SETTING].as_str()?.trim();
     (!original.is_empty()).then(|| original.to_owned())
 }

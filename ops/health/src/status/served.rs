@@ -1,9 +1,10 @@
-//! The findings about nodes, volumes, workloads and whatever the cluster serves. They come from objects of the API, so every
+//! The findings about nodes, volumes, workloads and whatever the cluster serves. They come from the stored objects, so every
 //! server has the same ones. Only `reach` connects to nodes.
 //!
 //! Each check runs as a task of its own. A check that fails or takes too long gives an unknown finding, and hides no other.
 
 mod availability;
+mod budget;
 mod certificates;
 mod claims;
 mod definitions;
@@ -12,6 +13,8 @@ mod extensions;
 mod gateways;
 mod images;
 mod ingresses;
+mod listing;
+mod memory;
 mod nodes;
 mod outcome;
 mod pods;
@@ -30,16 +33,17 @@ use std::time::{Duration, Instant};
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared, join_all};
 use netproxy::problems::{self, NetworkProblem};
-use raft_store::Store;
 use serde::{Deserialize, Serialize};
 
 use super::advice::ServerSelector;
 use super::catalog::FindingName;
 use super::finding::HealthFinding;
-use outcome::{CheckOutput, VolumeBackupCoverage, capped};
+use budget::UnreadObjects;
+use memory::VersionMemory;
+use outcome::{CheckOutput, VolumeBackupCoverage, capped, incomplete, named};
 pub use outcome::{UnhealthyObject, age};
 use reach::AgentProbes;
-pub use sources::CheckContext;
+pub use sources::{CheckAccess, CheckContext};
 use sources::{CheckError, CheckSources};
 
 /// How long a status waits for a check. The check continues, and a later status uses its result.
@@ -58,6 +62,9 @@ const SLOW_REUSE_MAX: Duration = Duration::from_secs(180);
 
 type ObjectCheck = for<'a> fn(&'a CheckSources) -> BoxFuture<'a, ObjectCheckResult>;
 type ObjectCheckResult = Result<CheckOutput, CheckError>;
+
+/// The subject of the finding for a cause that has failed more than one check.
+pub(super) const SEVERAL_CHECKS: &str = "check/objects";
 
 const NODES: &str = "nodes";
 const RUNNING_PODS: &str = "running-pods";
@@ -91,6 +98,7 @@ const CHECKS: [(&str, ObjectCheck); 17] = [
 pub struct ObjectInspector {
     runs: Arc<Mutex<BTreeMap<&'static str, CheckRuns>>>,
     probes: Arc<AgentProbes>,
+    memory: Arc<VersionMemory>,
 }
 
 /// What the checks have found.
@@ -127,20 +135,22 @@ struct CheckRuns {
 
 struct FinishedCheck {
     outcome: CheckOutput,
+    /// What its status had left out when it ended.
+    unread: UnreadObjects,
     took: Duration,
     is_expensive: bool,
     ended: Instant,
 }
 
 impl ObjectInspector {
-    /// Checks the cluster through a client that may read everything.
+    /// Checks the cluster.
     pub fn inspect(
         &self,
-        (client, store): (kube::Client, Store),
+        access: CheckAccess,
         circumstances: CheckContext,
     ) -> BoxFuture<'_, ObjectInspection> {
         Box::pin(async move {
-            let sources = Arc::new(CheckSources::new(client, store, circumstances));
+            let sources = Arc::new(CheckSources::new(access, self.memory.clone(), circumstances));
 
             let results = join_all(
                 CHECKS
@@ -150,9 +160,21 @@ impl ObjectInspector {
 
             let probing = tokio::time::timeout(WAIT_MAX, reach::check(&sources, &self.probes));
             let (results, probed) = tokio::join!(results, probing);
-            let named = CHECKS.iter().map(|(name, _)| *name).zip(results);
-            merged(named.chain([("node-agents", probed.unwrap_or(Err(CheckError::TimedOut)))]))
+            let of_agents = ("node-agents", probed.unwrap_or(Err(CheckError::TimedOut)));
+            let results = CHECKS.iter().map(|(name, _)| *name).zip(results);
+            merged(results.chain([of_agents]), &self.unread())
         })
+    }
+
+    /// What the results of the checks lack. Some of them may be from earlier statuses.
+    fn unread(&self) -> UnreadObjects {
+        let mut unread = UnreadObjects::default();
+
+        for last in self.runs().values().filter_map(|runs| runs.last.as_ref()) {
+            unread.append(&last.unread);
+        }
+
+        unread
     }
 
     async fn result(
@@ -211,6 +233,7 @@ impl ObjectInspector {
 
             let finished = |outcome| FinishedCheck {
                 outcome,
+                unread: sources.objects.unread(),
                 took,
                 is_expensive,
                 ended: Instant::now(),
@@ -258,9 +281,13 @@ pub(super) fn of_virtual_address(server: &ServerSelector) -> Option<HealthFindin
     Some(server.finding(FindingName::VirtualAddressNotHeld, what, fix))
 }
 
-fn merged(results: impl Iterator<Item = (&'static str, ObjectCheckResult)>) -> ObjectInspection {
+fn merged(
+    results: impl Iterator<Item = (&'static str, ObjectCheckResult)>,
+    unread: &UnreadObjects,
+) -> ObjectInspection {
     let mut inspection = ObjectInspection::default();
-    let mut all = CheckOutput::default();
+    let mut all = CheckOutput::of(unread.findings());
+    let mut failed = Vec::new();
     let mut has_failing = true;
 
     for (name, checked) in results {
@@ -273,10 +300,12 @@ fn merged(results: impl Iterator<Item = (&'static str, ObjectCheckResult)>) -> O
                     inspection.refusal = Some(gap.to_string());
                 }
 
-                all.findings.push(HealthFinding::unchecked(name, &gap, gap.fix()));
+                failed.push((name, gap));
             }
         }
     }
+
+    all.findings.extend(of_failures(failed));
 
     let CheckOutput {
         findings,
@@ -301,28 +330,63 @@ fn merged(results: impl Iterator<Item = (&'static str, ObjectCheckResult)>) -> O
     inspection
 }
 
+/// One finding for each cause. The cause that has failed the list of nodes has its own: the API is unavailable.
+fn of_failures(failed: Vec<(&'static str, CheckError)>) -> Vec<HealthFinding> {
+    let mut causes = Vec::<(CheckError, Vec<&str>)>::new();
+
+    for (name, gap) in failed {
+        match causes.iter_mut().find(|(cause, _)| cause.has_cause_of(&gap)) {
+            Some((_, names)) => names.push(name),
+            None => causes.push((gap, vec![name])),
+        }
+    }
+
+    let finding = |(cause, names): (CheckError, Vec<&str>)| {
+        if let [only] = names[..] {
+            return HealthFinding::unchecked(only, &cause, cause.fix());
+        }
+
+        let names = named(names.into_iter().map(str::to_owned)).unwrap_or_default();
+        incomplete(
+            SEVERAL_CHECKS.to_owned(),
+            format!("cannot check the {names}: {cause}"),
+            cause.fix(),
+        )
+    };
+
+    causes
+        .into_iter()
+        .filter(|(_, names)| !names.contains(&NODES))
+        .map(finding)
+        .collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::status::catalog::ClusterHealth;
 
-    #[test]
-    fn a_check_that_was_not_made_is_unknown_and_hides_no_other() {
-        let listed = CheckOutput {
+    fn listed() -> ObjectCheckResult {
+        Ok(CheckOutput {
             nodes: Some(2),
             ..CheckOutput::default()
-        };
+        })
+    }
 
-        let refused = CheckError::Refused {
-            resource: "persistentvolumes".to_owned(),
+    fn refused(resource: &str) -> ObjectCheckResult {
+        Err(CheckError::Refused {
+            resource: resource.to_owned(),
             code: 500,
-            message: "no".to_owned(),
-        };
+            message: format!("no {resource}"),
+        })
+    }
 
+    #[test]
+    fn a_check_that_was_not_made_is_unknown_and_hides_no_other() {
         let results = [
-            (NODES, Ok(listed)),
+            (NODES, listed()),
             (RUNNING_PODS, Err(CheckError::TimedOut)),
-            ("volumes", Err(refused)),
+            ("volumes", refused("persistentvolumes")),
         ];
 
         let ObjectInspection {
@@ -330,7 +394,7 @@ mod tests {
             refusal,
             findings,
             ..
-        } = merged(results.into_iter());
+        } = merged(results.into_iter(), &UnreadObjects::default());
 
         let found: Vec<_> = findings
             .iter()
@@ -347,5 +411,33 @@ mod tests {
 
         assert!(workers.is_some_and(|workers| workers.nodes == 2 && workers.failing_pods.is_none()));
         assert_eq!(refusal, None);
+    }
+
+    #[test]
+    fn one_cause_gives_one_finding() {
+        let inspection = |of_nodes: ObjectCheckResult| {
+            let others = CHECKS[1..].iter().map(|(name, _)| (*name, refused(name)));
+            merged(
+                [(NODES, of_nodes)].into_iter().chain(others),
+                &UnreadObjects::default(),
+            )
+        };
+
+        let findings = inspection(listed()).findings;
+        assert_eq!(findings.len(), 1, "{findings:?}");
+        assert_eq!(findings[0].subject, "check/objects");
+        assert!(
+            findings[0]
+                .what
+                .starts_with("cannot check the leases, pending-pods, ")
+        );
+        assert!(findings[0].what.ends_with(" more: cannot read leases: no leases"));
+
+        let without_api = inspection(refused(NODES));
+        assert_eq!(
+            without_api.refusal.as_deref(),
+            Some("cannot read nodes: no nodes")
+        );
+        assert_eq!(without_api.findings, []);
     }
 }

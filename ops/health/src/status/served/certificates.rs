@@ -1,22 +1,26 @@
-//! Finds the certificates of Ingresses and Gateways that have expired, will expire soon, or cannot be used. It reads their Secrets
-//! one by one, and keeps nothing of them but their dates and hosts.
+//! Finds the certificates of Ingresses and Gateways that have expired, will expire soon, or cannot be used. It reads each version
+//! of their Secrets once, and keeps nothing of it but its dates and hosts.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::HashMap;
+use std::sync::Arc;
 
-use controller_runtime::{ObjectKey, ObjectMetadata, ResourceType};
+use controller_runtime::{ObjectKey, ObjectMetadata};
 use ingress::CertificateValidity;
 use jiff::{SignedDuration, Timestamp};
 use netproxy::views::UntypedObject;
+use raft_store::Entry;
 use values::command_line;
 
-use super::outcome::{FindingObject, GRACE, SHORT_GRACE, incomplete, quoted, word};
+use super::budget::ObjectReader;
+use super::memory::VersionId;
+use super::outcome::{FindingObject, GRACE, SHORT_GRACE, quoted, word};
 use super::sources::{CheckError, CheckSources, has_lasted};
 use crate::status::catalog::FindingName;
 use crate::status::finding::HealthFinding;
 
-const SECRETS: ResourceType = ResourceType::namespaced("", "v1", "secrets", "Secret");
-/// Secrets for one status. Each takes a request, and the check of its key up to some milliseconds.
-const SECRETS_MAX: usize = 10_000;
+const SECRETS: &str = "secrets";
+/// What the check of a key counts in the budget of a namespace. It takes up to some milliseconds.
+const KEY_CHECK_BYTES: usize = 64 << 10;
 const WARNED_BEFORE: SignedDuration = SignedDuration::from_hours(14 * 24);
 /// How long an order may take without a sign of failure.
 const ORDER_GRACE: SignedDuration = SignedDuration::from_mins(2);
@@ -45,6 +49,7 @@ pub(super) enum RenewedBy {
 /// What a Secret contains.
 #[derive(Default)]
 struct TlsSecretContent {
+    /// Its hosts are sorted.
     validity: Option<CertificateValidity>,
     /// Why Kontiki's proxy cannot use it.
     problem: Option<String>,
@@ -67,63 +72,84 @@ impl RenewedBy {
     }
 }
 
-pub(super) async fn check(sources: &CheckSources, uses: &[CertificateUse<'_>]) -> Vec<HealthFinding> {
-    let mut contents = BTreeMap::new();
+/// All uses are those of one kind. The namespace of the user pays for a Secret, which may be in another one.
+pub(super) async fn check(
+    sources: &CheckSources,
+    uses: &[CertificateUse<'_>],
+) -> Result<Vec<HealthFinding>, CheckError> {
+    let Some(first) = uses.first() else {
+        return Ok(Vec::new());
+    };
+
+    let view = sources.view().await?;
+    let objects = sources.objects.with_own_budget();
+    let purpose = format!("certificates of {}", first.about.kind);
+    let mut known: HashMap<VersionId, Arc<TlsSecretContent>> = sources.memory.take(&purpose);
+    let mut in_use = HashMap::new();
     let mut findings = Vec::new();
-    let keys: BTreeSet<_> = uses.iter().map(|used| &used.secret).collect();
 
-    for key in keys.into_iter().take(SECRETS_MAX) {
-        contents.insert(key, read(sources, key).await);
-    }
-
-    let cut_off = Err(CheckError::TooMany {
-        resource: "secrets".to_owned(),
-        limit: SECRETS_MAX,
+    let missing = Arc::new(TlsSecretContent {
+        problem: Some(MISSING.to_owned()),
+        ..TlsSecretContent::default()
     });
 
     for used in uses {
-        match contents.get(&used.secret).unwrap_or(&cut_off) {
-            Ok(content) => {
-                findings.extend(judge(used, content, sources.now()));
-                findings.extend(of_acme(sources, used, content).await);
-            }
-            Err(gap) => {
-                let what = format!(
-                    "the certificate in the Secret {} was not checked: {gap}",
-                    used.secret
-                );
+        let payer = &used.about.metadata.namespace;
 
-                findings.push(incomplete(used.about.subject(), what, gap.fix()));
-            }
+        if !objects.spend_on(SECRETS, payer, 0) {
+            continue;
         }
+
+        let mut content = missing.clone();
+
+        if let Some(entry) = view.find(SECRETS, &used.secret.namespace, &used.secret.name) {
+            let id = sources.memory.id(entry);
+
+            let found = match known.get(&id) {
+                Some(content) => Some(content.clone()),
+                None => read(&objects, payer, entry).await?,
+            };
+
+            let Some(found) = found else { continue };
+            content = found;
+            known.insert(id, content.clone());
+            in_use.insert(id, content.clone());
+        }
+
+        findings.extend(judge(used, &content, sources.now()));
+        findings.extend(of_acme(sources, used, &content).await);
     }
 
-    findings
+    sources.memory.put(purpose, in_use);
+    Ok(findings)
 }
 
-async fn read(sources: &CheckSources, key: &ObjectKey) -> Result<TlsSecretContent, CheckError> {
-    // A reference can have any text, which no Secret has as its name.
-    let is_name = [&key.namespace, &key.name]
-        .iter()
-        .all(|part| word(part) == part.as_str());
+/// `None` if the Secret is left out.
+async fn read(
+    objects: &ObjectReader,
+    payer: &str,
+    entry: &Entry,
+) -> Result<Option<Arc<TlsSecretContent>>, CheckError> {
+    if !objects.spend_on(SECRETS, payer, KEY_CHECK_BYTES) {
+        return Ok(None);
+    }
 
-    let secret = if is_name {
-        sources.get::<UntypedObject>(&SECRETS, key).await?
-    } else {
-        None
+    let Some(secret) = objects.read::<UntypedObject>(payer, &entry.object) else {
+        return Ok(None);
     };
 
-    let Some(secret) = secret else {
-        return Ok(TlsSecretContent {
-            problem: Some(MISSING.to_owned()),
-            ..TlsSecretContent::default()
-        });
-    };
+    let reading = tokio::task::spawn_blocking(move || {
+        let mut validity = ingress::validity(&secret);
 
-    let reading = tokio::task::spawn_blocking(move || TlsSecretContent {
-        validity: ingress::validity(&secret),
-        problem: ingress::check_pair(&secret).err(),
-        is_of_cert_manager: RenewedBy::of(&secret.metadata) == RenewedBy::CertManager,
+        if let Some(validity) = &mut validity {
+            validity.hosts.sort();
+        }
+
+        Some(Arc::new(TlsSecretContent {
+            validity,
+            problem: ingress::check_pair(&secret).err(),
+            is_of_cert_manager: RenewedBy::of(&secret.metadata) == RenewedBy::CertManager,
+        }))
     });
 
     reading.await.map_err(|_| CheckError::Panicked)
@@ -238,9 +264,12 @@ fn order_due(
     }
 
     let covers = |validity: &&CertificateValidity| {
-        used.hosts
-            .iter()
-            .all(|host| validity.hosts.iter().any(|own| own == host))
+        used.hosts.iter().all(|host| {
+            validity
+                .hosts
+                .binary_search_by(|own| own.as_str().cmp(host))
+                .is_ok()
+        })
     };
 
     let Some(CertificateValidity { from, until, .. }) = content

@@ -4,7 +4,7 @@
 use controller_runtime::{ObjectKey, ObjectMetadata, ResourceType};
 use jiff::{SignedDuration, Timestamp};
 use json_tree::Value;
-use netproxy::views::{NAMESPACES, UntypedObject, items, text};
+use netproxy::views::{NAMESPACES, SERVICES, SLICES, UntypedObject, items, text};
 use serde::Deserialize;
 use values::command_line;
 
@@ -139,7 +139,13 @@ pub(super) async fn missing_backend(
     let port = reference["port"].as_u64().unwrap_or(443);
     let backends = sources.backends().await?.get(&key).copied();
 
-    let why = match sources.services().await?.get(&key) {
+    let service = sources.services().await?.get(&key);
+
+    if sources.is_partial(&SERVICES, &key.namespace) || sources.is_partial(&SLICES, &key.namespace) {
+        return Ok(None);
+    }
+
+    let why = match service {
         None => "does not exist".to_owned(),
         Some(service) if service.spec["type"] == "ExternalName" => return Ok(None),
         Some(service)

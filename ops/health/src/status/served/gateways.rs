@@ -55,7 +55,7 @@ pub(super) async fn check(sources: &CheckSources) -> Result<CheckOutput, CheckEr
         uses.extend(secrets((gateway, *changed), is_served));
     }
 
-    findings.extend(certificates::check(sources, &uses).await);
+    findings.extend(certificates::check(sources, &uses).await?);
 
     for (kind, resource) in ROUTES {
         let judge = |route: Value| {

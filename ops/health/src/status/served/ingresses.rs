@@ -6,7 +6,8 @@ use controller_runtime::{ObjectKey, ResourceType};
 use ingress::{CompiledIngress, NOT_SERVED_SINCE};
 use jiff::Timestamp;
 use netproxy::model::INGRESS_NAMESPACE;
-use netproxy::views::{UntypedObject, items, text};
+use netproxy::views::{SERVICES, UntypedObject, items, text};
+use raft_store::View;
 
 use super::certificates::{self, CertificateUse, RenewedBy};
 use super::outcome::{CheckOutput, FindingObject, GRACE, SHORT_GRACE, listing, named, quoted};
@@ -29,8 +30,13 @@ pub(super) async fn check(sources: &CheckSources) -> Result<CheckOutput, CheckEr
 
     let classes = sources.list(&CLASSES, "", "", Some::<UntypedObject>).await?;
     let services = sources.services().await?;
-    let compiled = ingress::compiled(&controller_runtime::Client::new(sources.client.clone())).await;
-    let compiled = compiled.map_err(|error| CheckError::of("the rules of Ingresses", &error))?;
+    let view = sources.view().await?;
+
+    let compiled: Vec<_> = ingresses
+        .iter()
+        .filter_map(|(ingress, _)| compiled(view, ingress.metadata.key()))
+        .collect();
+
     let served: BTreeSet<_> = compiled.iter().map(|compiled| compiled.ingress.clone()).collect();
     let has_proxy = services.contains_key(&ObjectKey::new(INGRESS_NAMESPACE, "ingress"));
     let mut findings = of_protection(&compiled);
@@ -44,15 +50,30 @@ pub(super) async fn check(sources: &CheckSources) -> Result<CheckOutput, CheckEr
             findings.extend(unserved(sources, (ingress, *changed), &classes, is_served).await);
         }
 
-        if is_served && has_lasted(*changed, GRACE, sources.now()) {
+        let knows_services = !sources.is_partial(&SERVICES, &ingress.metadata.namespace);
+
+        if is_served && knows_services && has_lasted(*changed, GRACE, sources.now()) {
             findings.extend(of_backends(ingress, services));
         }
 
         uses.extend(secrets((ingress, *changed), is_served));
     }
 
-    findings.extend(certificates::check(sources, &uses).await);
+    findings.extend(certificates::check(sources, &uses).await?);
     Ok(CheckOutput::of(findings))
+}
+
+/// `None` if Kontiki has no rules for the Ingress.
+fn compiled(view: &View, ingress: ObjectKey) -> Option<CompiledIngress> {
+    let secret = CompiledIngress::secret(&ingress);
+    let labels = &view
+        .find("secrets", &secret.namespace, &secret.name)?
+        .object
+        .labels;
+    Some(CompiledIngress::new(
+        ingress,
+        labels.iter().map(|(name, value)| (&**name, &**value)),
+    ))
 }
 
 /// `is_served` says whether Kontiki has rules for the Ingress.

@@ -36,11 +36,14 @@ pub(super) struct CheckOutput {
 
 /// What the loss of all hosts would cost of the built-in volumes that pods have used.
 #[derive(Clone, Debug, Default, Serialize)]
+#[serde(rename_all = "camelCase")]
 pub struct VolumeBackupCoverage {
     /// The earliest of their last backups.
     pub(super) oldest: Option<Timestamp>,
     /// The number of those without a backup.
     pub(super) without: usize,
+    /// The number of those whose last backup has a failed hook. Such a backup does not count for `oldest`.
+    pub(super) hook_failed: usize,
 }
 
 /// A node that is not Ready, or a pod that is pending or keeps failing.

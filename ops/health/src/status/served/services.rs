@@ -4,7 +4,7 @@ use controller_runtime::ObjectKey;
 use jiff::Timestamp;
 use netproxy::balancer::ADDRESS_LOST;
 use netproxy::model::{BALANCER_CONDITION, INGRESS_NAMESPACE};
-use netproxy::views::{UntypedObject, items, text};
+use netproxy::views::{SLICES, UntypedObject, items, text};
 
 use super::outcome::{CheckOutput, FindingObject, GRACE, SHORT_GRACE, quoted};
 use super::sources::{
@@ -25,11 +25,13 @@ pub(super) async fn check(sources: &CheckSources) -> Result<CheckOutput, CheckEr
         .iter()
         .filter(|(_, service)| !service.metadata.deleting())
     {
-        findings.extend(of_endpoints(
-            service,
-            backends.get(key).copied().unwrap_or_default(),
-            now,
-        ));
+        if !sources.is_partial(&SLICES, &key.namespace) {
+            findings.extend(of_endpoints(
+                service,
+                backends.get(key).copied().unwrap_or_default(),
+                now,
+            ));
+        }
 
         findings.extend(of_balancer(service, now));
     }

@@ -1,30 +1,44 @@
-//! Reads objects for the checks, one page at a time. A list that several checks need is read once for a status.
+//! Reads objects for the checks. A list that several checks need is read once for a status.
 //!
-//! Each page is reduced to what the check keeps before the next one is read, so a check of all pods does not hold them all
-//! in memory. A list that exceeds the limit is an error, not a shorter list, because the unread objects would otherwise
-//! count as healthy.
+//! Tenants write the objects of namespaces, so these come from the store, within the [budget](super::budget) of each namespace.
+//! The objects of the cluster come from the API, one page at a time. Such a list that exceeds the limit is an error, not a
+//! shorter list, because the unread objects would otherwise count as healthy.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
+use access::seal::Keyring;
 use controller_runtime::{ObjectKey, ResourceType};
 use jiff::{SignedDuration, Timestamp};
 use json_tree::Value;
 use netproxy::views::{NODES, SERVICES, SLICES, UntypedObject, items, text};
-use raft_store::Store;
+use raft_store::{Store, View};
 use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use tokio::sync::OnceCell;
+
+use super::budget::ObjectReader;
+use super::listing::StoredList;
+use super::memory::VersionMemory;
 
 pub(super) const CONFIG_MAPS: ResourceType = ResourceType::namespaced("", "v1", "configmaps", "ConfigMap");
 const EVENTS: ResourceType = ResourceType::namespaced("", "v1", "events", "Event");
 const LEASES: ResourceType = ResourceType::namespaced("coordination.k8s.io", "v1", "leases", "Lease");
 
 const PAGE_SIZE: usize = 500;
-/// Objects in one list. Upstream supports 150,000 pods, and fewer objects of each other kind.
+/// Objects of the cluster in one list. Upstream supports fewer of each kind.
 const OBJECTS_MAX: usize = 200_000;
-const JSON: &str = "application/json";
-const METADATA: &str = "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1";
+
+/// How the checks reach the objects.
+pub struct CheckAccess {
+    /// It may read everything.
+    pub client: kube::Client,
+    /// The store of this server.
+    pub store: Store,
+    /// The keys of the encrypted objects.
+    pub keyring: Option<Arc<Keyring>>,
+}
 
 /// What the checks need to know about the servers.
 #[derive(Clone, Copy, Debug)]
@@ -60,7 +74,13 @@ pub(super) struct CheckSources {
     pub(super) client: kube::Client,
     /// For the history of objects.
     pub(super) store: Store,
+    /// Decodes what the checks find in the store and in its history.
+    pub(super) objects: ObjectReader,
+    pub(super) memory: Arc<VersionMemory>,
     pub(super) circumstances: CheckContext,
+    /// Decodes the objects of [`Self::get`].
+    single_objects: ObjectReader,
+    view: OnceCell<Result<View, CheckError>>,
     read_bytes: AtomicUsize,
     nodes: OnceCell<Result<Vec<UntypedObject>, CheckError>>,
     renewals: OnceCell<Result<BTreeMap<String, LeaseRenewal>, CheckError>>,
@@ -148,18 +168,31 @@ impl CheckError {
         }
     }
 
+    /// Whether one fault can have caused both. The messages name the resource, and so differ.
+    pub(super) fn has_cause_of(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::Refused { code, .. }, Self::Refused { code: other, .. }) => code == other,
+            _ => self == other,
+        }
+    }
+
     fn is_not_found(&self) -> bool {
         matches!(self, Self::Refused { code: 404, .. })
     }
 }
 
 impl CheckSources {
-    pub(super) fn new(client: kube::Client, store: Store, circumstances: CheckContext) -> Self {
+    pub(super) fn new(access: CheckAccess, memory: Arc<VersionMemory>, circumstances: CheckContext) -> Self {
+        let objects = ObjectReader::new(access.keyring);
         let (nodes, renewals, services, backends, warnings) = Default::default();
 
         Self {
-            client,
-            store,
+            client: access.client,
+            store: access.store,
+            single_objects: objects.with_own_budget(),
+            objects,
+            memory,
+            view: OnceCell::new(),
             circumstances,
             read_bytes: AtomicUsize::new(0),
             nodes,
@@ -170,13 +203,34 @@ impl CheckSources {
         }
     }
 
-    /// The size of the responses so far.
+    /// The size of the responses and of the decoded objects so far.
     pub(super) fn read_bytes(&self) -> usize {
-        self.read_bytes.load(Relaxed)
+        self.read_bytes.load(Relaxed) + self.objects.spent_bytes()
     }
 
     pub(super) fn now(&self) -> Timestamp {
         self.circumstances.now
+    }
+
+    /// All objects, with each write that was acknowledged before this status began.
+    pub(super) async fn view(&self) -> Result<&View, CheckError> {
+        let reading = async {
+            self.store
+                .linearizable()
+                .await
+                .map_err(|error| CheckError::Refused {
+                    resource: "the store".to_owned(),
+                    code: http::StatusCode::SERVICE_UNAVAILABLE.as_u16(),
+                    message: error.to_string(),
+                })
+        };
+
+        shared(&self.view, reading).await
+    }
+
+    /// Whether objects of a namespace were left out, so that one may exist although no list has it.
+    pub(super) fn is_partial(&self, resource: &ResourceType, namespace: &str) -> bool {
+        self.objects.has_left_out(&stored_name(resource), namespace)
     }
 
     /// The nodes, without their lists of images.
@@ -295,22 +349,28 @@ impl CheckSources {
         all.find(|warning| reasons.is_empty() || reasons.contains(&warning.reason.as_str()))
     }
 
-    /// `None` if the object does not exist.
+    /// `None` if the object does not exist, or is [left out](Self::is_partial).
     pub(super) async fn get<T: DeserializeOwned>(
         &self,
         resource: &ResourceType,
         key: &ObjectKey,
     ) -> Result<Option<T>, CheckError> {
-        match self
-            .read(resource, resource.path(&key.namespace, &key.name, ""), JSON)
-            .await
-        {
+        if resource.namespaced {
+            let entry = self
+                .view()
+                .await?
+                .find(&stored_name(resource), &key.namespace, &key.name);
+            return Ok(entry.and_then(|entry| self.single_objects.read(&key.namespace, &entry.object)));
+        }
+
+        match self.read(resource, resource.path("", &key.name, "")).await {
             Err(gap) if gap.is_not_found() => Ok(None),
             read => read.map(Some),
         }
     }
 
-    /// What `keep` returns for the objects that a field selector matches. A kind that is not defined has no objects.
+    /// What `keep` returns for the objects that a field selector matches. A kind that is not defined has no objects. Each call
+    /// has a budget of its own, so no check may call it for each of a tenant's objects.
     pub(super) async fn list<T: DeserializeOwned, U>(
         &self,
         resource: &ResourceType,
@@ -318,27 +378,82 @@ impl CheckSources {
         fields: &str,
         keep: impl FnMut(T) -> Option<U>,
     ) -> Result<Vec<U>, CheckError> {
-        self.pages(resource, (namespace, fields, JSON), keep).await
+        if !resource.namespaced {
+            return self.pages(resource, fields, keep).await;
+        }
+
+        let name = stored_name(resource);
+        Ok(self.stored(&name, namespace, fields).await?.all(keep).await)
     }
 
-    /// Lists the metadata of all objects, and keeps nothing.
+    /// Like [`Self::list`] in all namespaces, if `keep` returns nothing for most objects. Each version of those is decoded once.
+    pub(super) async fn list_rare<T: DeserializeOwned, U>(
+        &self,
+        resource: &ResourceType,
+        fields: &str,
+        keep: fn(T) -> Option<U>,
+    ) -> Result<Vec<U>, CheckError> {
+        let name = stored_name(resource);
+        Ok(self
+            .stored(&name, "", fields)
+            .await?
+            .rare(&self.memory, keep)
+            .await)
+    }
+
+    /// Learns whether the API can list a custom resource, by requesting one object of each version that the store has.
     pub(super) async fn try_list(&self, resource: &ResourceType) -> Result<(), CheckError> {
-        self.pages(resource, ("", "", METADATA), |_: IgnoredAny| None::<()>)
-            .await
-            .map(drop)
+        let name = stored_name(resource);
+        let list = self.stored(&name, "", "").await?;
+        let mut samples = BTreeMap::new();
+
+        for entry in list
+            .namespaces()
+            .into_iter()
+            .flat_map(|namespace| list.entries(namespace))
+        {
+            samples.entry(&entry.object.version).or_insert(&entry.object.key);
+        }
+
+        for key in samples.into_values() {
+            let scoped = ResourceType {
+                namespaced: !key.namespace.is_empty(),
+                ..resource.clone()
+            };
+
+            self.read::<IgnoredAny>(resource, scoped.path(&key.namespace, &key.name, ""))
+                .await?;
+        }
+
+        self.try_first(resource).await
     }
 
     /// Requests a list of at most one object, only to learn whether the API can serve this resource.
     pub(super) async fn try_first(&self, resource: &ResourceType) -> Result<(), CheckError> {
-        self.read::<IgnoredAny>(resource, resource.path("", "", "") + "?limit=1", JSON)
+        self.read::<IgnoredAny>(resource, resource.path("", "", "") + "?limit=1")
             .await
             .map(drop)
+    }
+
+    async fn stored<'a>(
+        &'a self,
+        resource: &'a str,
+        namespace: &'a str,
+        fields: &'a str,
+    ) -> Result<StoredList<'a>, CheckError> {
+        Ok(StoredList {
+            view: self.view().await?,
+            objects: self.objects.with_own_budget(),
+            resource,
+            namespace,
+            fields,
+        })
     }
 
     async fn pages<T: DeserializeOwned, U>(
         &self,
         resource: &ResourceType,
-        (namespace, fields, accept): (&str, &str, &str),
+        fields: &str,
         mut keep: impl FnMut(T) -> Option<U>,
     ) -> Result<Vec<U>, CheckError> {
         let mut kept = Vec::new();
@@ -351,10 +466,9 @@ impl CheckSources {
                 ("fieldSelector", fields),
                 ("continue", &resume),
             ];
+            let path = apiserver::RemoteApiClient::target(&resource.path("", "", ""), &query);
 
-            let path = apiserver::RemoteApiClient::target(&resource.path(namespace, "", ""), &query);
-
-            let page: ObjectPage<T> = match self.read(resource, path, accept).await {
+            let page: ObjectPage<T> = match self.read(resource, path).await {
                 Err(gap) if gap.is_not_found() => return Ok(Vec::new()),
                 page => page?,
             };
@@ -377,18 +491,25 @@ impl CheckSources {
         &self,
         resource: &ResourceType,
         path: String,
-        accept: &str,
     ) -> Result<T, CheckError> {
         let refused = |error: kube::Error| CheckError::of(&resource.plural, &error);
 
         let request = http::Request::get(path)
-            .header(http::header::ACCEPT, accept)
+            .header(http::header::ACCEPT, "application/json")
             .body(Vec::new());
 
         let request = request.map_err(|error| refused(kube::Error::HttpError(error)))?;
         let response = self.client.request_text(request).await.map_err(refused)?;
         self.read_bytes.fetch_add(response.len(), Relaxed);
         controller_runtime::client::decode(&response).map_err(refused)
+    }
+}
+
+/// The name of a resource in the store.
+fn stored_name(resource: &ResourceType) -> String {
+    match &*resource.group {
+        "" => resource.plural.to_string(),
+        group => format!("{}.{group}", resource.plural),
     }
 }
 

@@ -5,16 +5,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use api_objects::datasets::{self, Dataset, FULL, LOCK, MISSING_DISK, OVERSIZED, STRAY};
+use api_objects::datasets::{self, Dataset, FULL, LOCK, MISSING_DISK, OPERATION, OVERSIZED, STRAY};
 use api_objects::directories::{self, HOSTNAME, USED, annotation};
 use api_objects::node_affinity::{NodeIdentity, NodeSelector};
 use api_objects::tree::{at, str_at};
 use api_objects::volume_backups::{self, INTERVAL, SETTING, VolumeBackupStatus};
-use api_objects::volume_operations::{LABEL, OperationSummary};
+use api_objects::volume_operations::OperationSummary;
 use controller_runtime::{ObjectKey, ResourceType};
 use jiff::{SignedDuration, Timestamp};
 use json_tree::Value;
 use netproxy::views::UntypedObject;
+use values::command_line;
 
 use super::claims::{CLAIMS, VOLUMES};
 use super::outcome::{CheckOutput, VolumeBackupCoverage, age, listing, named, quoted, word};
@@ -44,9 +45,17 @@ struct VolumeFacts<'a> {
     claims: BTreeMap<String, Value>,
     /// The value of [`SETTING`], if the cluster has one.
     interval: Option<String>,
-    operations: Vec<OperationSummary>,
+    /// The operations that have locked volumes, by their id.
+    operations: BTreeMap<String, LockingOperation>,
     /// Whether Velero has a place for backups. It is looked up only if that matters.
     has_velero: bool,
+}
+
+#[derive(Debug)]
+struct LockingOperation {
+    summary: OperationSummary,
+    /// Whether a user has asked to cancel it.
+    is_cancelled: bool,
 }
 
 /// The nodes by their host name label.
@@ -94,15 +103,26 @@ impl<'a> VolumeFacts<'a> {
             all.has_velero = locations.is_ok_and(|locations| !locations.is_empty());
         }
 
-        if all.bound.iter().any(|volume| annotation(volume, LOCK).is_some()) {
-            let client = controller_runtime::Client::new(sources.client.clone());
+        let locks: BTreeSet<_> = all
+            .bound
+            .iter()
+            .filter_map(|volume| annotation(volume, LOCK))
+            .collect();
+        let view = sources.view().await?;
 
-            let records = client
-                .list::<Value>(&CONFIG_MAPS, "kube-system", &[("labelSelector", LABEL)])
-                .await;
-
-            let records = records.map_err(|error| CheckError::of("the operations of volumes", &error))?;
-            all.operations = records.items.iter().filter_map(OperationSummary::of).collect();
+        for id in locks {
+            if let Some((record, _)) = apiserver::stored::own_config_map(view, &format!("{OPERATION}{id}"))
+                && let Some(summary) = OperationSummary::of(&record)
+            {
+                let is_cancelled = record["data"]["cancel"].is_string();
+                all.operations.insert(
+                    id.to_owned(),
+                    LockingOperation {
+                        summary,
+                        is_cancelled,
+                    },
+                );
+            }
         }
 
         Ok(all)
@@ -136,7 +156,7 @@ impl<'a> VolumeFacts<'a> {
                 .cloned()
         };
 
-        let mut found = lost_nodes(&lost, &hosts, &operator, now);
+        let mut found = self.lost_nodes(&lost, &hosts, &operator, now);
         found.extend(self.without_node(&foreign, &hosts));
 
         if has_schedule {
@@ -159,19 +179,19 @@ impl<'a> VolumeFacts<'a> {
                 && claim.is_some_and(|claim| !volume_backups::is_ephemeral(claim))
         };
 
-        let times: Vec<_> = self
-            .bound
-            .iter()
-            .filter(is_lasting)
-            .map(|volume| Some(VolumeBackupStatus::of(volume).last?.time))
-            .collect();
+        let mut coverage = None::<VolumeBackupCoverage>;
 
-        let without = times.iter().filter(|time| time.is_none()).count();
+        for volume in self.bound.iter().filter(is_lasting) {
+            let coverage = coverage.get_or_insert_default();
 
-        (!times.is_empty()).then(|| VolumeBackupCoverage {
-            oldest: times.into_iter().flatten().min(),
-            without,
-        })
+            match VolumeBackupStatus::of(volume).last {
+                None => coverage.without += 1,
+                Some(last) if last.has_failed_hook => coverage.hook_failed += 1,
+                Some(last) => coverage.oldest = coverage.oldest.into_iter().chain([last.time]).min(),
+            }
+        }
+
+        coverage
     }
 
     /// The local volumes of other provisioners that no node can mount.
@@ -253,6 +273,11 @@ impl<'a> VolumeFacts<'a> {
                     .filter(|last| last.is_on_same_host)
                     .map(|_| item(volume, None)),
             );
+
+            // An operation stops the backups, and the first ones after it may find the pods still starting.
+            if annotation(volume, LOCK).is_some() || volume_backups::is_starting(volume, now) {
+                continue;
+            }
 
             match (failure, last) {
                 (Some(failure), _) => failing.push(item(volume, Some(&quoted(&failure)))),
@@ -372,7 +397,20 @@ impl<'a> VolumeFacts<'a> {
         }
 
         full.retain(|(subject, _)| exhausted.iter().all(|(other, _)| other != subject));
-        let fix = "delete files, or raise spec.resources.requests.storage of the claim";
+
+        let growing: BTreeSet<_> = volumes
+            .iter()
+            .filter(|volume| self.is_growing(volume))
+            .map(|volume| subject(volume))
+            .collect();
+
+        let fix = |claims: &[(String, String)]| {
+            if claims.iter().all(|(subject, _)| growing.contains(subject)) {
+                "delete files; a larger size is already requested: kubectl describe pvc -A"
+            } else {
+                "delete files, or raise spec.resources.requests.storage of the claim"
+            }
+        };
 
         [
             (
@@ -392,8 +430,22 @@ impl<'a> VolumeFacts<'a> {
             ),
         ]
         .into_iter()
-        .filter_map(|(claims, name, what)| listing(name, what, claims, fix))
+        .filter_map(|(claims, name, what)| {
+            let fix = fix(&claims);
+            listing(name, what, claims, fix)
+        })
         .collect()
+    }
+
+    /// Whether the claim of a volume requests more than it has.
+    fn is_growing(&self, volume: &Value) -> bool {
+        self.claims
+            .get(directories::claim_uid(volume))
+            .is_some_and(|claim| {
+                let size = |path| values::quantity::whole(str_at(claim, path));
+                size("status.capacity.storage")
+                    .is_some_and(|has| size("spec.resources.requests.storage") > Some(has))
+            })
     }
 
     /// The owner of a volume's claim, if it replicates the data.
@@ -450,10 +502,15 @@ impl<'a> VolumeFacts<'a> {
 
         let subject = subject(volume);
 
-        let Some(operation) = self.operations.iter().find(|operation| operation.id == id) else {
-            let fix = format!(
-                "kubectl annotate pv {} {LOCK}-",
-                word(str_at(volume, "metadata.name"))
+        let Some(LockingOperation {
+            summary: operation,
+            is_cancelled,
+        }) = self.operations.get(id)
+        else {
+            let fix = command_line!(
+                "kubectl annotate pv {} {}",
+                str_at(volume, "metadata.name"),
+                format!("{LOCK}-")
             );
 
             return Some(HealthFinding::new(
@@ -473,12 +530,71 @@ impl<'a> VolumeFacts<'a> {
             None => format!("reports: {}", quoted(&operation.message)),
         };
 
+        let fix = if *is_cancelled {
+            format!(
+                "it is being cancelled: {}",
+                command_line!("kontiki volume wait {}", id)
+            )
+        } else {
+            format!("wait, or run: {}", command_line!("kontiki volume cancel {}", id))
+        };
+
         Some(HealthFinding::new(
             FindingName::VolumeOperationStuck,
             subject,
             format!("{what}, which {state}"),
-            format!("wait, or run: kontiki volume cancel {}", word(id)),
+            fix,
         ))
+    }
+
+    /// One finding for each host that does not serve its built-in volumes.
+    fn lost_nodes(
+        &self,
+        volumes: &[&Value],
+        hosts: &NodesByHostname<'_>,
+        operator: &dyn Fn(&Value) -> Option<Value>,
+        now: Timestamp,
+    ) -> Vec<HealthFinding> {
+        let mut lost = BTreeMap::<&str, Vec<&Value>>::new();
+
+        volumes.iter().for_each(|volume| {
+            lost.entry(directories::hostname(volume))
+                .or_default()
+                .push(volume)
+        });
+
+        let findings = lost.iter().map(|(host, volumes)| {
+            let here = volumes.iter();
+            let claims = named(here.clone().map(|volume| with_backup(volume, now))).unwrap_or_default();
+
+            let (name, state) = hosts.get(host).map_or((*host, "is not in the cluster"), |node| {
+                (&*node.metadata.name, "is not Ready")
+            });
+
+            let fix = if volumes.iter().any(|volume| self.is_being_recovered(volume)) {
+                "its claims are being recovered: kontiki volume wait".to_owned()
+            } else {
+                format!(
+                    "bring the node back; if it is lost, {}",
+                    after_loss(name, volumes, operator)
+                )
+            };
+
+            let what = format!("node {name} {state}, and has the volumes of these claims: {claims}");
+            let explains = here.map(|volume| subject(volume)).collect();
+
+            HealthFinding {
+                explains,
+                ..HealthFinding::new(FindingName::VolumeLost, format!("node/{name}"), what, fix)
+            }
+        });
+
+        findings.collect()
+    }
+
+    fn is_being_recovered(&self, volume: &Value) -> bool {
+        let operation = annotation(volume, LOCK).and_then(|id| self.operations.get(id));
+        operation.is_some_and(|operation| operation.summary.kind == "recover" && !operation.is_cancelled)
     }
 }
 
@@ -494,9 +610,8 @@ fn missing_disk(node: &UntypedObject) -> Option<HealthFinding> {
     let root = directories::ROOT;
     let consent = command::disk_identity::CONSENT;
 
-    let fix = format!(
-        "mount its disk; to start anew with what is there now, on that host: mkdir -p {root} && touch {root}/{consent}"
-    );
+    let start_anew = command_line!("mkdir -p {} && touch {}", root, format!("{root}/{consent}"));
+    let fix = format!("mount its disk; to start anew with what is there now, on that host: {start_anew}");
 
     Some(HealthFinding::new(
         FindingName::VolumeDiskMissing,
@@ -504,46 +619,6 @@ fn missing_disk(node: &UntypedObject) -> Option<HealthFinding> {
         what,
         fix,
     ))
-}
-
-/// One finding for each host that does not serve its built-in volumes.
-fn lost_nodes(
-    volumes: &[&Value],
-    hosts: &NodesByHostname<'_>,
-    operator: &dyn Fn(&Value) -> Option<Value>,
-    now: Timestamp,
-) -> Vec<HealthFinding> {
-    let mut lost = BTreeMap::<&str, Vec<&Value>>::new();
-
-    volumes.iter().for_each(|volume| {
-        lost.entry(directories::hostname(volume))
-            .or_default()
-            .push(volume)
-    });
-
-    let findings = lost.iter().map(|(host, volumes)| {
-        let here = volumes.iter();
-        let claims = named(here.clone().map(|volume| with_backup(volume, now))).unwrap_or_default();
-
-        let (name, state) = hosts.get(host).map_or((*host, "is not in the cluster"), |node| {
-            (&*node.metadata.name, "is not Ready")
-        });
-
-        let fix = format!(
-            "bring the node back; if it is lost, {}",
-            after_loss(name, volumes, operator)
-        );
-
-        let what = format!("node {name} {state}, and has the volumes of these claims: {claims}");
-        let explains = here.map(|volume| subject(volume)).collect();
-
-        HealthFinding {
-            explains,
-            ..HealthFinding::new(FindingName::VolumeLost, format!("node/{name}"), what, fix)
-        }
-    });
-
-    findings.collect()
 }
 
 /// What to do with the volumes of a lost node. `operator` returns the owner of a claim if that has volumes on other nodes too. It
@@ -570,8 +645,8 @@ fn after_loss(node: &str, volumes: &[&Value], operator: &dyn Fn(&Value) -> Optio
         .any(|volume| VolumeBackupStatus::of(volume).last.is_some())
     {
         true => format!(
-            "start the claims elsewhere from their backups: kontiki volume recover --from-node {}",
-            word(node)
+            "start the claims elsewhere from their backups: {}",
+            command_line!("kontiki volume recover --from-node {}", node)
         ),
         false if replicas.is_some() => {
             "the data is lost: delete them and their pods to start empty".to_owned()

@@ -1,5 +1,6 @@
 //! The findings for the claim shop/data of 100Mi, whose volume is on the host `h`.
 
+use api_objects::kept::FORMER;
 use api_objects::provisioning;
 use api_objects::volume_backups::{CompletedBackup, STATUS};
 use json_tree::json;
@@ -8,6 +9,9 @@ use super::*;
 
 /// The present is ten hours after the creation of the volume.
 const NOW: Timestamp = Timestamp::constant(36_000, 0);
+
+/// The failure of a backup whose files are saved.
+const HOOK: &str = "the pre hook has failed";
 
 fn cluster(node: Option<(&str, Value)>) -> VolumeFacts<'static> {
     let claim = json!({
@@ -30,7 +34,7 @@ fn cluster(node: Option<(&str, Value)>) -> VolumeFacts<'static> {
         bound: vec![volume],
         claims: [("u".to_owned(), claim)].into(),
         interval: Some("1h".to_owned()),
-        operations: Vec::new(),
+        operations: BTreeMap::new(),
         has_velero: false,
     }
 }
@@ -57,7 +61,7 @@ fn backed_up(
         is_on_same_host,
         pause_ms: 1,
         bytes: 1,
-        has_failed_hook: false,
+        has_failed_hook: failure == Some(HOOK),
     });
 
     let status = json!(VolumeBackupStatus {
@@ -68,6 +72,24 @@ fn backed_up(
 
     all.bound[0]["metadata"]["annotations"][STATUS] = status.to_string().into();
     all
+}
+
+/// The operation `a1`, whose last sign of life is some minutes old.
+fn operation(kind: &str, minutes: i64, is_cancelled: bool) -> BTreeMap<String, LockingOperation> {
+    let summary = OperationSummary {
+        kind: kind.to_owned(),
+        updated: Some(NOW - SignedDuration::from_mins(minutes)),
+        ..OperationSummary::default()
+    };
+
+    [(
+        "a1".to_owned(),
+        LockingOperation {
+            summary,
+            is_cancelled,
+        },
+    )]
+    .into()
 }
 
 /// The findings must be one that contains all texts, or none.
@@ -210,6 +232,42 @@ fn backups_count_only_with_a_schedule() {
 }
 
 #[test]
+fn backups_are_not_judged_during_an_operation_and_while_the_pods_start_after_it() {
+    for failure in [Some("node gone is not ready"), Some(HOOK), None] {
+        let names = |annotation: &str, value: String| {
+            let mut all = backed_up(ready(), 500, false, failure);
+            all.bound[0]["metadata"]["annotations"][annotation] = value.into();
+            let found = all.of_backups(&[&all.bound[0]], NOW);
+            found.into_iter().map(|one| one.name).collect::<String>()
+        };
+
+        let replaced = |minutes| {
+            json!([{"host": "gone", "until": NOW - SignedDuration::from_mins(minutes)}]).to_string()
+        };
+        let expected = failure.map_or("VolumeBackupOverdue", |_| "VolumeBackupFailing");
+
+        assert_eq!(names(LOCK, "restore-1".to_owned()), "");
+        assert_eq!(names(FORMER, replaced(4)), "");
+        assert_eq!(names(FORMER, replaced(6)), expected);
+    }
+}
+
+#[test]
+fn a_backup_whose_hook_has_failed_is_not_the_last_backup() {
+    let coverage = |all: VolumeFacts<'_>| json!(all.backups());
+
+    assert_eq!(
+        coverage(backed_up(ready(), 0, false, None)),
+        json!({"oldest": NOW, "without": 0, "hookFailed": 0})
+    );
+
+    assert_eq!(
+        coverage(backed_up(ready(), 0, false, Some(HOOK))),
+        json!({"oldest": null, "without": 0, "hookFailed": 1})
+    );
+}
+
+#[test]
 fn an_ephemeral_volume_needs_no_backup() {
     for mut all in [
         ready(),
@@ -260,21 +318,18 @@ fn what_a_node_reports_is_named_by_its_claim() {
 
 #[test]
 fn a_lock_is_named_if_its_operation_does_not_advance() {
-    let silent = |minutes| {
-        let updated = Some(NOW - SignedDuration::from_mins(minutes));
-
-        vec![OperationSummary {
-            id: "a1".to_owned(),
-            updated,
-            ..OperationSummary::default()
-        }]
-    };
-
     for (operations, expected) in [
-        (silent(1), &[][..]),
-        (silent(9), &["no progress for 9m", "kontiki volume cancel a1"]),
+        (operation("move", 1, false), &[][..]),
         (
-            Vec::new(),
+            operation("move", 9, false),
+            &["no progress for 9m", "kontiki volume cancel a1"],
+        ),
+        (
+            operation("move", 9, true),
+            &["being cancelled: kontiki volume wait a1"],
+        ),
+        (
+            BTreeMap::new(),
             &[
                 "does not exist",
                 "kubectl annotate pv pvc-u kontiki.local/locked-by-",
@@ -318,4 +373,24 @@ fn a_node_cannot_make_the_volumes_of_another_look_lost() {
         false,
         &["node h is not Ready"],
     );
+}
+
+#[test]
+fn advice_that_has_been_followed_is_not_repeated() {
+    let mut lost = backed_up(cluster(None), 12, false, None);
+    lost.operations = operation("recover", 0, false);
+    lost.bound[0]["metadata"]["annotations"][LOCK] = "a1".into();
+    check(
+        &lost,
+        true,
+        &["-> its claims are being recovered: kontiki volume wait"],
+    );
+
+    for (requested, expected) in [("100Mi", "or raise"), ("1Gi", "already requested")] {
+        let mut full = cluster(Some(("True", json!({FULL: "pvc-u=space"}))));
+        let claim = full.claims.get_mut("u").expect("the claim");
+        claim["status"]["capacity"]["storage"] = "100Mi".into();
+        claim["spec"]["resources"]["requests"]["storage"] = requested.into();
+        check(&full, false, &["are full", expected]);
+    }
 }

@@ -1,0 +1,42 @@
+//! Keeps what a check has learned about versions of objects, so that the next status does not decode them again.
+
+use std::any::Any;
+use std::collections::{BTreeMap, HashMap};
+use std::hash::{BuildHasher as _, RandomState};
+use std::sync::{Mutex, PoisonError};
+
+use raft_store::Entry;
+
+/// Identifies a version of an object.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) struct VersionId(u64);
+
+/// A check takes its results out and puts back those that it has used, so those of old versions are dropped.
+#[derive(Default)]
+pub(super) struct VersionMemory {
+    hasher: RandomState,
+    /// Each value is a map from [`VersionId`] to the results for one purpose.
+    results: Mutex<BTreeMap<String, Box<dyn Any + Send>>>,
+}
+
+impl VersionMemory {
+    pub(super) fn id(&self, entry: &Entry) -> VersionId {
+        VersionId(self.hasher.hash_one((entry.revision.0, &entry.object.uid)))
+    }
+
+    pub(super) fn take<T: 'static>(&self, purpose: &str) -> HashMap<VersionId, T> {
+        let kept = self
+            .results
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .remove(purpose);
+        kept.and_then(|results| results.downcast().ok())
+            .map(|results| *results)
+            .unwrap_or_default()
+    }
+
+    pub(super) fn put<T: Send + 'static>(&self, purpose: String, results: HashMap<VersionId, T>) {
+        let mut all = self.results.lock().unwrap_or_else(PoisonError::into_inner);
+        all.insert(purpose, Box::new(results));
+    }
+}
