@@ -255,7 +255,7 @@ NODES = Stage(
         ),
         Part(
             'way-back',
-            shows='30 seeds of an operator who changes, deletes and restores an application, also while things go wrong',
+            shows='30 seeds of an operator who changes, deletes and restores an application, also during mishaps',
             takes=patterns('tests::nodes scenarios::random_operators'),
             steps=[node_tests('scenarios::random_operators')],
         ),
