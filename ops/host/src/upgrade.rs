@@ -5,6 +5,7 @@
 pub mod hosts;
 pub mod login;
 pub mod release;
+pub mod signature;
 
 use std::collections::BTreeMap;
 

@@ -14,6 +14,7 @@ use kontiki_host::files::UPGRADE_DIR;
 use kontiki_host::role::ServiceRole;
 use kontiki_host::upgrade::login::HostLock;
 use kontiki_host::upgrade::release::KontikiRelease;
+use kontiki_host::upgrade::signature::PublisherKey;
 
 use super::fleet::{FleetFlags, ReachedHost, UpgradeFleet, print_order};
 
@@ -21,9 +22,12 @@ use super::fleet::{FleetFlags, ReachedHost, UpgradeFleet, print_order};
 pub(in crate::cli) struct UpgradeApplyArgs {
     /// Directory on this machine, or URL, with the SHA256SUMS and the archives of a release.
     release: String,
-    /// Checksum that the file SHA256SUMS must have. A URL with http:// needs it.
+    /// Checksum that the file SHA256SUMS must have. A URL with http:// needs it or --public-key.
     #[arg(long, value_name = "SUM")]
     sha256: Option<String>,
+    /// Public key of the publisher, in PEM. The release must then have its signature in SHA256SUMS.sig.
+    #[arg(long, value_name = "FILE")]
+    public_key: Option<PathBuf>,
     /// Where the contacted server writes a backup first: a directory on its host, or s3://, gs:// or az://BUCKET/FOLDER.
     #[arg(long, value_name = "DIR", default_value = "/var/backups/kontiki-upgrade", value_parser = crate::cli::backup::directory)]
     backup: PathBuf,
@@ -36,7 +40,8 @@ pub(in crate::cli) struct UpgradeApplyArgs {
 
 impl UpgradeApplyArgs {
     pub(super) fn run(&self, progress: &ProgressReporter) -> Result<(), Failure> {
-        let mut release = KontikiRelease::open(&self.release, self.sha256.as_deref())?;
+        let key = self.public_key.as_deref().map(PublisherKey::read).transpose()?;
+        let mut release = KontikiRelease::open(&self.release, self.sha256.as_deref(), key.as_ref())?;
         let mut fleet = self.fleet.reach(progress)?;
         self.check(&fleet, &release)?;
 

@@ -1,8 +1,8 @@
 //! Reads a release from a folder or a URL, and verifies its archives and packages.
 //!
-//! All hosts run the binary as root, and the checksum of each file comes from SHA256SUMS. One checksum of that list
-//! therefore pins the whole release. Plain HTTP is refused without it, because an attacker on the network could replace the
-//! list together with the files.
+//! All hosts run the binary as root, and the checksum of each file comes from SHA256SUMS. One checksum or signature of that
+//! list therefore covers the whole release. Plain HTTP is refused without either, because an attacker on the network could replace
+//! the list together with the files.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -14,7 +14,10 @@ use std::process::{Command, Stdio};
 use aws_lc_rs::digest::{Context, SHA256};
 use command::failure::{Failure, FailureCode, FailureContext};
 
+use super::signature::PublisherKey;
+
 const SUMS: &str = "SHA256SUMS";
+const SIGNATURE: &str = "SHA256SUMS.sig";
 /// The list of a release has about a dozen lines.
 const SUMS_BYTES_MAX: u64 = 1 << 20;
 /// Ten times an archive with a container runtime.
@@ -36,22 +39,28 @@ pub struct KontikiRelease {
 }
 
 impl KontikiRelease {
-    /// Reads the list of files, whose checksum must be `pinned` if that is given.
-    pub fn open(source: &str, pinned: Option<&str>) -> Result<Self, Failure> {
-        if source.starts_with("http://") && pinned.is_none() {
-            return Err(
-                Failure::new(FailureCode::Usage, "a release over HTTP needs --sha256")
-                    .why("others on the network could replace the binary that all hosts run as root")
-                    .fix("use HTTPS, or give the checksum of its file SHA256SUMS"),
-            );
+    /// Reads the list of files, whose checksum must be `pinned` and whose signature must be that of `key`, if they are given.
+    pub fn open(source: &str, pinned: Option<&str>, key: Option<&PublisherKey>) -> Result<Self, Failure> {
+        if source.starts_with("http://") && pinned.is_none() && key.is_none() {
+            return Err(Failure::new(
+                FailureCode::Usage,
+                "a release over HTTP needs --sha256 or --public-key",
+            )
+            .why("others on the network could replace the binary that all hosts run as root")
+            .fix("use HTTPS, or give the checksum of its file SHA256SUMS or the key of its publisher"));
         }
 
-        let mut bytes = Vec::new();
-        let file = fetch(source, SUMS, SUMS_BYTES_MAX)?;
+        let bytes = read_small(source, SUMS)?;
 
-        file.take(SUMS_BYTES_MAX)
-            .read_to_end(&mut bytes)
-            .step("cannot read SHA256SUMS")?;
+        if let Some(key) = key {
+            let signature = read_small(source, SIGNATURE).map_err(|failure| {
+                Failure::new(FailureCode::Damaged, "cannot get the signature of the release")
+                    .why(failure.summary())
+                    .fix("nothing was installed; name a release that its publisher has signed")
+            })?;
+
+            key.verify(&bytes, &signature)?;
+        }
 
         let id = verify(SUMS, &bytes[..], pinned)?;
         let list = String::from_utf8_lossy(&bytes).into_owned();
@@ -222,6 +231,18 @@ fn verify(name: &str, mut file: impl std::io::Read, expected: Option<&str>) -> R
     }
 }
 
+/// The content of SHA256SUMS or of its signature.
+fn read_small(source: &str, name: &str) -> Result<Vec<u8>, Failure> {
+    let mut bytes = Vec::new();
+
+    fetch(source, name, SUMS_BYTES_MAX)?
+        .take(SUMS_BYTES_MAX)
+        .read_to_end(&mut bytes)
+        .step(&format!("cannot read {name}"))?;
+
+    Ok(bytes)
+}
+
 /// Downloads with curl, as install.sh does, so that the same proxies and authorities apply.
 fn fetch(source: &str, name: &str, bytes_max: u64) -> Result<File, Failure> {
     let Some((scheme @ ("http" | "https"), _)) = source.split_once("://") else {
@@ -313,7 +334,7 @@ mod tests {
 
         let code = |source, pinned, machine| {
             let archive =
-                KontikiRelease::open(source, pinned).and_then(|mut release| release.archive(machine));
+                KontikiRelease::open(source, pinned, None).and_then(|mut release| release.archive(machine));
 
             archive.map_or_else(|failure| failure.code(), |_| 0)
         };
