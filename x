@@ -23,6 +23,8 @@ case "${1:-help}" in
     test) shift; run_tests "$@" ;;
     bench) shift; exec sh benches/run "$@" ;;
     package) shift; exec sh packaging/build "$@" ;;
+    sign) shift; exec sh packaging/sign "$@" ;;
+    publish) shift; exec sh packaging/publish "$@" ;;
     lint) shift; exec sh tests/lint "$@" ;;
     tables) shift; exec python3 proto/k8s/generate/run "$@" ;;
     *)
@@ -33,6 +35,8 @@ usage: ./x up            install missing packages, build, and start a one-node c
        ./x test changed  run the tests that your changes can affect
        ./x bench         measure the cost of each operation
        ./x package       build the packages for users: .deb, .rpm, an archive and a container image
+       ./x sign KEY      sign them with a private key
+       ./x publish TAG   upload them as a release on GitHub
        ./x lint [--fix]  check formatting, lints, dependencies and repository rules
        ./x tables        generate the tables of the API from upstream's source tree; with a release, report what it changes
 USAGE

@@ -1,16 +1,19 @@
 #!/bin/sh
 # Installs or upgrades Kontiki:
-#   sudo sh install.sh [OPTIONS] [SOURCE]                    only the program, as /usr/local/bin/kontiki
+#   sudo sh install.sh [OPTIONS] [SOURCE]                    only the programs, with /usr/local/bin/kontiki
 #   sudo sh install.sh [OPTIONS] [SOURCE] server [FLAGS of kontiki install server]
 #   sudo sh install.sh [OPTIONS] [SOURCE] agent --join https://HOST:6443 --token-file FILE
 #   sudo sh install.sh [OPTIONS] [SOURCE] witness --join https://HOST:6443 --token-file FILE
 #
 # SOURCE is the URL or the folder of a release, or an unpacked archive; by default the folder of this script.
-#   --sha256 SUM    the archive must have this checksum
-#   --no-packages   install no packages with apt or dnf
+#   --sha256 SUM       the archive must have this checksum
+#   --public-key FILE  SHA256SUMS must be signed by the owner of this key
+#   --no-packages      install no packages with apt or dnf
+#
+# A host without kubectl or crictl gets a link to that of the release in /usr/local/bin.
 set -eu
 PATH=$PATH:/usr/local/sbin:/usr/local/bin:/usr/sbin:/sbin
-usage='usage: install.sh [--sha256 SUM] [--no-packages] [URL | FOLDER] [server | agent | witness] [FLAGS]'
+usage='usage: install.sh [--sha256 SUM] [--public-key FILE] [--no-packages] [URL | FOLDER] [server | agent | witness] [FLAGS]'
 bundle=/opt/kontiki
 
 say() { printf '%s\n' "$*" >&2; }
@@ -37,6 +40,22 @@ get() {
     fi || fail "cannot download $source/$1" "check the URL; sudo passes HTTPS_PROXY only with --preserve-env" 9
 }
 
+# ops/host/src/upgrade/signature.rs verifies the same for `kontiki upgrade`.
+verify_signature() {
+    have openssl || (lenient=yes && provide openssl)
+    have openssl || fail "cannot verify the signature without openssl" "install the package openssl" 4
+    openssl pkey -pubin -in "$key" -text_pub -noout </dev/null 2>/dev/null | grep -q prime256v1 ||
+        fail "$key is not a public key for ECDSA with the curve P-256" \
+            "name the public key of the publisher, a file that begins with -----BEGIN PUBLIC KEY-----" 2
+    (get SHA256SUMS.sig) 2>"$work/why" ||
+        fail "cannot get the signature of the release: $(head -n 1 "$work/why")" \
+            "nothing was installed; name a release that its publisher has signed" 10
+    openssl dgst -sha256 -verify "$key" -signature "$work/SHA256SUMS.sig" "$work/SHA256SUMS" </dev/null >/dev/null 2>&1 ||
+        fail "SHA256SUMS was changed, or signed with another key than $key" \
+            "nothing was installed; get the release and the key from their publisher again" 10
+    say "verified the signature of SHA256SUMS"
+}
+
 # Verifies the archive for this processor and unpacks it. `files` becomes its folder.
 unpack() {
     case $(uname -m) in
@@ -49,11 +68,16 @@ unpack() {
     trap 'rm -rf "$work"' EXIT
     trap 'exit 130' HUP INT TERM
     get SHA256SUMS
+    [ -z "$key" ] || verify_signature
     entry=$(grep -E "^[0-9a-f]{64} [ *]kontiki-[0-9][0-9A-Za-z.+-]*-$processor\.tar\.gz\$" "$work/SHA256SUMS") ||
         fail "$source/SHA256SUMS lists no archive for $processor" "name a release that was built for this processor" 6
     [ "$(echo "$entry" | wc -l)" = 1 ] || fail "$source/SHA256SUMS lists several versions" "keep one release in each folder" 2
     archive=${entry##*[ *]} expected=${pinned:-${entry%% *}}
-    case $source in http://*) [ -n "$pinned" ] || say "warning: over HTTP, others can replace both files; use HTTPS or --sha256" ;; esac
+    [ -z "$key" ] || [ "$expected" = "${entry%% *}" ] ||
+        fail "the signed SHA256SUMS has another checksum for $archive than --sha256" "nothing was installed; check both" 10
+    case $source in
+        http://*) [ -n "$pinned$key" ] || say "warning: over HTTP, others can replace both files; use HTTPS, --sha256 or --public-key" ;;
+    esac
     get "$archive"
     found=$(sha256sum <"$work/$archive")
     [ "${found%% *}" = "$expected" ] ||
@@ -67,6 +91,7 @@ unpack() {
 
 verify_unpacked() {
     [ -z "$pinned" ] || fail "--sha256 is the checksum of an archive, and $source is unpacked" "name the folder of the release" 2
+    [ -z "$key" ] || fail "the signature covers the archive, and $source is unpacked" "name the folder of the release" 2
     files=$source
     # A folder with only the program and this script has none.
     [ ! -e "$files/SHA256SUMS" ] || (cd "$files" && sha256sum --check --quiet --strict SHA256SUMS >&2) ||
@@ -103,13 +128,22 @@ provide() {
     say "warning: cannot install the packages $*"
 }
 
+# An installation that uses the containerd of its host keeps it: a newer one converts its data, so the host could not roll back.
+keeps_runtime() { [ -e /etc/systemd/system/kontiki.service ] && [ ! -x "$bundle/bin/containerd" ] && have containerd; }
+
 # Whether the host has a program, or gets it from the release.
-has_program() { have "$1" || [ -x "$bundle/bin/$1" ] || [ -x "$files/runtime/bin/$1" ]; }
+has_program() { have "$1" || [ -x "$bundle/bin/$1" ] || [ -x "$runtime/bin/$1" ]; }
 has_plugins() {
-    for folder in "$files/runtime/cni" "$bundle/cni" /opt/cni/bin /usr/lib/cni /usr/libexec/cni; do
+    for folder in "$runtime/cni" "$bundle/cni" /opt/cni/bin /usr/lib/cni /usr/libexec/cni; do
         [ ! -x "$folder/bridge" ] || return 0
     done
     return 1
+}
+
+# The plugin for host ports uses nftables on a host without iptables since version 1.6, the first that supports CNI 1.1.0.
+needs_iptables() {
+    [ -z "$has_endpoint" ] && ! is_set runtime-endpoint . || return 0
+    case $(CNI_COMMAND=VERSION "$runtime/cni/portmap" </dev/null 2>/dev/null) in *'"1.1.0"'*) return 1 ;; esac
 }
 
 # is_set NAME VALUE: whether a file of an installation has this setting; VALUE is a regular expression.
@@ -145,9 +179,7 @@ provide_for_node() {
         set --
     fi
     have nft || set -- "$@" nftables
-    have iptables || set -- "$@" iptables
-    have modprobe || set -- "$@" kmod
-    if have ip; then :; elif have apt-get; then set -- "$@" iproute2; else set -- "$@" iproute; fi
+    have iptables || ! needs_iptables || set -- "$@" iptables
     provide "$@"
     for package in $of_runtime; do provide "$package"; done
     if ! have apt-get && have dnf && lacks_modules; then (lenient=yes && provide "kernel-modules-extra-$(uname -r)"); fi
@@ -155,6 +187,9 @@ provide_for_node() {
     set --
     have mkfs.ext4 || set -- e2fsprogs
     have mkfs.xfs || set -- "$@" xfsprogs
+    # Without these, the kernel has to have its modules loaded, and an uninstallation leaves the bridge of the pods.
+    have modprobe || set -- "$@" kmod
+    if have ip; then :; elif have apt-get; then set -- "$@" iproute2; else set -- "$@" iproute; fi
     (lenient=yes && provide "$@")
 }
 
@@ -170,8 +205,20 @@ replace() {
 }
 
 install_runtime() {
-    for file in "$files"/runtime/*/*; do
-        [ ! -f "$file" ] || replace "$file" "$bundle/${file#"$files"/runtime/}"
+    for file in "$runtime"/*/*; do
+        [ ! -f "$file" ] || replace "$file" "$bundle/${file#"$runtime"/}"
+    done
+}
+
+# install_clients NAME…: the host's own program of a name stays the one that users get.
+install_clients() {
+    for name in "$@"; do
+        [ -f "$files/runtime/bin/$name" ] || continue
+        replace "$files/runtime/bin/$name" "$bundle/bin/$name"
+        if have "$name" || [ -e "/usr/local/bin/$name" ] || [ -L "/usr/local/bin/$name" ]; then continue; fi
+        (umask 022 && mkdir -p /usr/local/bin)
+        ln -s "$bundle/bin/$name" "/usr/local/bin/$name"
+        say "installed /usr/local/bin/$name, because this host had none"
     done
 }
 
@@ -197,19 +244,26 @@ install_service() {
     if [ -n "$has_node" ]; then
         provide_for_node
         install_runtime
+        install_clients crictl
     fi
+    [ "$1" != server ] || install_clients kubectl
     # Copies the program, writes the service and its configuration, starts it, and runs a pod.
     "$files/kontiki" install "$@"
 }
 
 main() {
-    source='' pinned='' installs=yes lenient=''
+    source='' pinned='' key='' installs=yes lenient=''
     while [ $# -gt 0 ]; do
         case $1 in
             server | agent | witness) break ;;
             '') ;;
             -h | --help) echo "$usage" && return ;;
             --no-packages) installs='' ;;
+            --public-key)
+                [ -f "${2:-}" ] && [ -r "$2" ] || fail "--public-key needs a file that exists" "$usage" 2
+                key=$2
+                shift
+                ;;
             --sha256)
                 echo "${2:-}" | grep -Eqx '[0-9a-f]{64}' || fail "--sha256 needs 64 hexadecimal digits in lower case" "$usage" 2
                 pinned=$2
@@ -234,11 +288,14 @@ main() {
     # Fails if the C library is too old, or the program is for another processor.
     "$files/kontiki" version >/dev/null ||
         fail "the program does not run on this host" "use Debian 12, Ubuntu 22.04, RHEL 9 or newer, and the archive for $(uname -m)" 4
+    runtime=$files/runtime
+    ! keeps_runtime || runtime=/nonexistent
     if [ $# -gt 0 ]; then
         install_service "$@"
         return
     fi
     install_runtime
+    install_clients kubectl crictl
     replace "$files/kontiki" /usr/local/bin/kontiki
     if [ -e /etc/systemd/system/kontiki.service ]; then
         echo "installed /usr/local/bin/kontiki; the service runs it after: sudo kontiki install server (or agent, or witness)"

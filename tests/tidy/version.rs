@@ -7,9 +7,11 @@ use crate::{production_lines, read, root, rust_files, shown};
 const VERSION: &str = "proto/k8s/VERSION";
 
 /// Files that must name the minor version themselves, and the text in them, with `{}` for that version.
-const PINS: [(&str, &str); 7] = [
+const PINS: [(&str, &str); 9] = [
     (".ci/deps", "install_kubectl {}"),
     ("Cargo.toml", "features = [\"v1_{}\"]"),
+    ("packaging/programs.tsv", "/crictl-v1.{}."),
+    ("packaging/programs.tsv", "/release/v1.{}."),
     ("tests/server/clients/client-go/go.mod", "k8s.io/client-go v0.{}."),
     (
         "tests/server/clients/controller-runtime/go.mod",

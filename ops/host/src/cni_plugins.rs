@@ -35,6 +35,12 @@ pub(crate) fn problem(folder: &Path) -> Option<String> {
         })
 }
 
+/// Whether the plugin for host ports in `folder` uses nftables on a host without iptables. It does since version 1.6, which is
+/// also the first that supports CNI 1.1.0.
+pub(crate) fn works_without_iptables(folder: &Path) -> bool {
+    versions(&folder.join("portmap")).is_ok_and(|answer| answer.contains("\"1.1.0\""))
+}
+
 /// The answer of a plugin to the command VERSION. It fits into the pipe.
 fn versions(plugin: &Path) -> io::Result<String> {
     let mut command = Command::new(plugin);

@@ -1,18 +1,13 @@
 #!/bin/sh
-# Plays packaging/install.sh on a throwaway machine. /mnt has a release with a container runtime, and `programs`.
+# Plays packaging/install.sh on a throwaway machine. /mnt has a release with a container runtime, `programs`,
+# and the action for GitHub.
 set -eu
 [ -e /mnt/SHA256SUMS ] && [ -d /mnt/programs ] || exit 1
 export PATH=/mnt/programs:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin no_proxy=127.0.0.1
 
-# ends CODE TEXT COMMAND…: the command has this exit code, and prints the text.
-ends() {
-    wanted=$1 text=$2 code=0
-    shift 2
-    "$@" >/run/output 2>&1 || code=$?
-    [ "$code" = "$wanted" ] && grep -qF -- "$text" /run/output && return
-    printf '%s\nwanted: %s %s\ngot: %s %s\n' "$*" "$wanted" "$text" "$code" "$(cat /run/output)"
-    exit 1
-}
+# shellcheck source=tests/server/packages/outcomes.sh
+. /mnt/outcomes.sh
+
 # called CALLS: these were the calls of the imitated programs since the last time, separated by semicolons.
 called() {
     calls=$(paste -sd';' /run/calls) && : >/run/calls
@@ -34,7 +29,7 @@ forget() { for name in "$@"; do rm -f "/usr/bin/$name" "/usr/sbin/$name" "/bin/$
 installs() { sh /mnt/install.sh "$@"; }
 piped() { curl -fsS "$url/real/install.sh" | sh -s -- "$@"; }
 
-forget containerd runc nft iptables apt-get dnf
+forget containerd runc nft iptables apt-get dnf kubectl crictl
 rm -rf /usr/lib/cni /opt/cni /usr/libexec/cni
 for name in modprobe ip mkfs.ext4 mkfs.xfs; do command -v $name >/dev/null || imitate /usr/bin/$name; done
 : >/run/calls
@@ -65,6 +60,29 @@ ends 0 verified installs /run/www/small server --no-agent
 ends 0 verified installs --no-packages /run/www/small agent
 ends 0 verified installs /run/www/small server --dry-run
 called 'kontiki install server;kontiki install agent'
+
+# With a key, only a release with its signature is installed.
+new_key /run/own
+new_key /run/other
+new_key /run/longer P-384
+signed() { installs --public-key /run/own.pub "$@" server --no-agent; }
+sign() { openssl dgst -sha256 -sign "/run/$1.key" -out /run/www/small/SHA256SUMS.sig /run/www/small/SHA256SUMS; }
+ends 10 'cannot get the signature' signed "$url/small"
+ends 10 'cannot get the signature' signed /run/www/small
+sign other
+ends 10 'signed with another key' signed "$url/small"
+sign own
+cp /run/www/small/SHA256SUMS.sig /run/www/damaged/
+ends 10 'has the checksum' signed "$url/damaged"
+(cd /run/www/damaged && sha256sum "$archive" >SHA256SUMS)
+ends 10 'SHA256SUMS was changed' signed "$url/damaged"
+ends 10 'another checksum' signed --sha256 "$(printf %064d 0)" "$url/small"
+ends 2 'is unpacked' signed "/run/${archive%.tar.gz}"
+ends 2 'needs a file' installs --public-key '' "$url/small"
+for key in own.key longer.pub; do ends 2 'is not a public key' installs --public-key /run/$key "$url/small"; done
+called ''
+ends 0 'verified the signature' signed "$url/small"
+called 'kontiki install server'
 
 imitate /usr/bin/dnf
 ends 0 verified piped "$url/small/" agent --join there
@@ -104,6 +122,7 @@ imitate /usr/bin/nft
 
 # The real release. The second run has no flags, restarts the service, and keeps the cluster.
 ends 0 'this server has no node' piped "$url/real" server --no-agent
+[ "$(readlink /usr/local/bin/kubectl)" = /opt/kontiki/bin/kubectl ]
 first=$(cat /run/kontiki.pid /var/lib/kontiki/server/join-token)
 echo older >>/run/older && mv /run/older /usr/local/bin/kontiki
 ends 0 'export KUBECONFIG' "$unpacked/install.sh" server
@@ -112,6 +131,14 @@ ends 0 'export KUBECONFIG' "$unpacked/install.sh" server
 ends 0 leader kontiki member list
 ends 7 'another configuration' "$unpacked/install.sh" server --port 7443
 systemctl stop kontiki
+
+# An installation keeps the containerd of its host, and a host its crictl.
+rm -rf /opt/kontiki /usr/local/bin/crictl
+for name in containerd crictl; do imitate /usr/bin/$name; done
+ends 0 'the service runs it after' "$unpacked/install.sh"
+[ "$(cd /opt/kontiki && echo */*)" = 'bin/crictl bin/kubectl' ]
+[ ! -L /usr/local/bin/crictl ]
+forget containerd
 
 # The bundled runtime needs no package, and the service of containerd starts it.
 ends 0 'start it with' "$unpacked/install.sh" server --force --no-start --no-check --port 7443
@@ -123,4 +150,18 @@ ends 10 'do not have their checksums' "$unpacked/install.sh"
 touch /opt/kontiki/bin/other
 ends 0 'the programs in /opt/kontiki removed' kontiki uninstall --yes
 [ "$(find /opt/kontiki -mindepth 1 -print0 | xargs -0)" = '/opt/kontiki/bin /opt/kontiki/bin/other' ]
+[ ! -L /usr/local/bin/kubectl ]
+
+# The action starts `kontiki dev` for the following steps. bare-host.sh plays its other mode.
+action() {
+    env MODE=dev FLAGS='--nodes 1' RELEASE='' PUBLIC_KEY='' ACTION_REPOSITORY=owner/kontiki ACTION_REF=v1 GITHUB_SERVER_URL=$url \
+        RUNNER_TEMP=/run GITHUB_ENV=/run/env GITHUB_OUTPUT=/run/outputs "$@" sh /mnt/action/start
+}
+mkdir -p /run/www/owner/kontiki/releases/download
+ln -s /mnt /run/www/owner/kontiki/releases/download/v1
+ends 2 'must be dev or node' action MODE=other
+ends 2 'the input release is needed' action ACTION_REF=main
+ends 10 'cannot get the signature' action PUBLIC_KEY=/run/own.pub
+ends 0 verified action
+ends 0 Ready env "$(cat /run/env)" kontiki get nodes
 [ -z "$(find /usr/local -maxdepth 1 -name '.kontiki.*')" ]

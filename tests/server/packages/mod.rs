@@ -170,6 +170,8 @@ fn build(folder: &Path) -> Result<()> {
         "bridge",
         "host-local",
         "loopback",
+        "kubectl",
+        "crictl",
     ] {
         std::fs::copy("/bin/true", runtime.join(name))?;
     }
@@ -184,13 +186,16 @@ fn build(folder: &Path) -> Result<()> {
     std::fs::copy("/bin/true", runtime.join("below/portmap"))?;
     let (code, said) = package()?;
     assert_eq!(code, Some(0), "{said}");
-    std::fs::create_dir(folder.join("packages/programs"))?;
 
-    for file in ["programs/systemctl", "kubelet.yaml"] {
-        std::fs::copy(
-            repository.join("tests/scripts").join(file),
-            folder.join("packages").join(file),
-        )?;
+    for (file, copy) in [
+        ("tests/scripts/programs/systemctl", "programs/systemctl"),
+        ("tests/scripts/kubelet.yaml", "kubelet.yaml"),
+        ("tests/server/packages/outcomes.sh", "outcomes.sh"),
+        ("packaging/action/start", "action/start"),
+    ] {
+        let copy = folder.join("packages").join(copy);
+        std::fs::create_dir_all(copy.parent().context("it is in a folder")?)?;
+        std::fs::copy(repository.join(file), copy)?;
     }
 
     Ok(())
@@ -244,6 +249,26 @@ fn check_lists(packages: &Packages) -> Result<()> {
             None,
             None
         ]
+    );
+
+    Ok(())
+}
+
+#[test]
+fn a_release_has_verified_programs_and_a_signature_that_an_upgrade_checks() -> Result<()> {
+    let output = Command::new("sh")
+        .arg("-x")
+        .arg("tests/server/packages/publishing.sh")
+        .arg(kontiki()?)
+        .current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join(".."))
+        .stdin(Stdio::null())
+        .output()?;
+
+    assert!(
+        output.status.success(),
+        "{}{}",
+        String::from_utf8_lossy(&output.stderr),
+        String::from_utf8_lossy(&output.stdout)
     );
 
     Ok(())

@@ -4,13 +4,11 @@ use command::shell;
 
 use super::IntendedUse;
 use crate::finding::HostFinding;
-use crate::{containerd, packages};
+use crate::{cni_plugins, containerd, packages};
 
 /// Programs with the Debian package that contains them, and what needs them.
-const PROGRAMS: [(&str, &str, &str); 2] = [
-    ("nft", "nftables", "Services"),
-    ("iptables", "iptables", "the network of pods"),
-];
+const PROGRAMS: [(&str, &str, &str); 2] = [("nft", "nftables", "Services"), IPTABLES];
+const IPTABLES: (&str, &str, &str) = ("iptables", "iptables", "the network of pods");
 
 pub(super) fn check(wanted: &IntendedUse) -> HostFinding {
     let mut missing: Vec<(&str, &str, &str)> = PROGRAMS
@@ -18,13 +16,24 @@ pub(super) fn check(wanted: &IntendedUse) -> HostFinding {
         .filter(|(program, _, _)| shell::find(program).is_none())
         .collect();
 
+    let lacks_iptables = missing.contains(&IPTABLES);
+
+    if lacks_iptables
+        && wanted.has_own_runtime
+        && containerd::plugin_folder().is_some_and(cni_plugins::works_without_iptables)
+    {
+        missing.retain(|program| *program != IPTABLES);
+    }
+
     // Another runtime says itself where it looks for them.
     if wanted.has_own_runtime && containerd::plugin_folder().is_none() {
         missing.push(("bridge", packages::CNI_PLUGINS, "the network of pods"));
     }
 
     if missing.is_empty() {
-        let names = if wanted.has_own_runtime {
+        let names = if lacks_iptables {
+            "nft and the CNI plugins"
+        } else if wanted.has_own_runtime {
             "nft, iptables and the CNI plugins"
         } else {
             "nft and iptables"

@@ -1,12 +1,24 @@
-//! The container runtime that install.sh has copied from a release.
+//! The container runtime and the clients that install.sh has copied from a release.
 
 use std::io::ErrorKind;
 use std::path::Path;
 
 const DIR: &str = "/opt/kontiki";
+/// install.sh links these into /usr/local/bin on a host that has none.
+const CLIENTS: [&str; 2] = ["crictl", "kubectl"];
 
 const FILES: [(&str, &[&str]); 2] = [
-    ("bin", &["containerd", "containerd-shim-runc-v2", "ctr", "runc"]),
+    (
+        "bin",
+        &[
+            "containerd",
+            "containerd-shim-runc-v2",
+            "crictl",
+            "ctr",
+            "kubectl",
+            "runc",
+        ],
+    ),
     (
         "cni",
         &[
@@ -24,6 +36,15 @@ const FILES: [(&str, &[&str]); 2] = [
 pub(super) fn remove() -> std::io::Result<bool> {
     if Path::new("/usr/bin/kontiki").try_exists()? {
         return Ok(false);
+    }
+
+    for name in CLIENTS {
+        let link = Path::new("/usr/local/bin").join(name);
+        let program = Path::new(DIR).join("bin").join(name);
+
+        if link.read_link().is_ok_and(|target| target == program) {
+            std::fs::remove_file(link)?;
+        }
     }
 
     let mut were_there = false;
