@@ -2,6 +2,7 @@
 
 mod create;
 mod host;
+mod merge;
 
 use clap::{Args, Subcommand};
 use command::failure::Failure;
@@ -52,7 +53,15 @@ pub(super) enum LocalVerb {
         verb: LocalFaultVerb,
     },
     /// Print the path of a cluster's kubeconfig.
-    Kubeconfig(ClusterNameArgs),
+    Kubeconfig {
+        #[command(flatten)]
+        cluster: ClusterNameArgs,
+        /// Add the cluster's context to ~/.kube/config instead, and select it.
+        #[arg(long)]
+        merge: bool,
+    },
+    /// Run a program on a host, with its network, processes and files.
+    Exec(kontiki_local::HostExecArgs),
     /// Print the log of a host.
     Logs(kontiki_local::LogsArgs),
     /// Manage the container images of a cluster.
@@ -174,10 +183,15 @@ impl LocalVerb {
             Self::Get {
                 verb: LocalGetVerb::Clusters,
             } => kontiki_local::list(false),
-            Self::Kubeconfig(name)
+            Self::Kubeconfig { cluster, merge: true } => merge::run(&cluster.name),
+            Self::Kubeconfig {
+                cluster,
+                merge: false,
+            }
             | Self::Get {
-                verb: LocalGetVerb::Kubeconfig(name),
-            } => kontiki_local::kubeconfig(&name.name),
+                verb: LocalGetVerb::Kubeconfig(cluster),
+            } => kontiki_local::kubeconfig(&cluster.name),
+            Self::Exec(exec) => exec.run(),
             Self::Logs(logs) => logs.run(),
             Self::Image { verb } => match verb {
                 LocalImageVerb::Load { images, name } => kontiki_local::load_images(&name, &images, progress),

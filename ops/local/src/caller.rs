@@ -6,8 +6,8 @@ use std::io;
 use std::os::unix::fs::lchown;
 use std::path::{Path, PathBuf};
 
-use command::failure::{Failure, FailureCode};
-use nix::unistd::{Uid, User, geteuid};
+use command::failure::{Failure, FailureCode, FailureContext as _};
+use nix::unistd::{Gid, Uid, User, geteuid, setgid, setgroups, setuid};
 
 /// The ids of the user who called sudo, if this process runs as root because of it.
 fn sudo() -> Option<(u32, u32)> {
@@ -23,6 +23,32 @@ fn sudo() -> Option<(u32, u32)> {
 pub fn command(words: &str) -> String {
     let sudo = if sudo().is_some() { "sudo " } else { "" };
     format!("{sudo}kontiki {}", words.trim_end())
+}
+
+/// Gives up the permissions that sudo has granted to this process, and returns the home directory of the user.
+///
+/// # Errors
+/// The user has no home directory, or the kernel refuses the change.
+pub fn become_caller() -> Result<PathBuf, Failure> {
+    let home = match sudo() {
+        Some((user, group)) => {
+            let user = Uid::from_raw(user);
+            let group = Gid::from_raw(group);
+
+            setgroups(&[group])
+                .and_then(|()| setgid(group))
+                .and_then(|()| setuid(user))
+                .step("cannot continue as the user who called sudo")?;
+
+            User::from_uid(user).ok().flatten().map(|user| user.dir)
+        }
+        None => std::env::home_dir(),
+    };
+
+    home.filter(|home| home.is_absolute()).ok_or_else(|| {
+        Failure::new(FailureCode::Usage, "cannot determine the home directory")
+            .fix("set HOME, and run the command without sudo")
+    })
 }
 
 /// The directories for the user's data in which a cluster may be; a new cluster is created in the first one.

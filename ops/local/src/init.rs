@@ -97,7 +97,7 @@ pub fn in_mounts<T: Send>(
 }
 
 /// The id of process 1. The pid file alone does not show that it runs, because another process may have got the same id.
-fn running(host: &HostLayout) -> Option<i32> {
+pub(crate) fn running(host: &HostLayout) -> Option<i32> {
     let recorded = std::fs::read_to_string(host.init_pid_file()).ok()?;
     let pid = recorded.trim().parse().ok()?;
 

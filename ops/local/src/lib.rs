@@ -50,10 +50,11 @@ use command::output::answer;
 use command::progress::ProgressReporter;
 
 pub use balancer::BalancerArgs;
+pub use caller::become_caller;
 pub use logs::LogsArgs;
 pub use lookup::ExistingCluster;
 pub use published::PublishedPort;
-pub use single::{FaultScope, HostArgs, NewRole, add, connect, remove, resume};
+pub use single::{FaultScope, HostArgs, HostExecArgs, NewRole, add, connect, remove, resume};
 pub use start::{CreateArgs, StartArgs};
 
 use clusters::{

@@ -1,5 +1,8 @@
-//! Commands for single hosts of a cluster: faults to test failover with, restarts, and hosts that are added or removed.
+//! Commands for single hosts of a cluster: faults to test failover with, restarts, programs that run on them, and hosts that are added or removed.
 
+use std::ffi::OsString;
+use std::os::unix::process::CommandExt as _;
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use clap::{Args, ValueEnum};
@@ -16,7 +19,7 @@ use crate::clusters::{
 use crate::host::API_PORT;
 use crate::layout::{AGENTS_MAX, HostLayout, LocalRole, SERVERS_MAX, WITNESSES_MAX};
 use crate::start::StartArgs;
-use crate::{caller, cgroup, drain, egress, images, network};
+use crate::{caller, cgroup, drain, egress, images, init, network};
 
 /// How long the pods of a host may take to end.
 const DRAIN_MAX: Duration = Duration::from_secs(120);
@@ -39,6 +42,16 @@ pub struct FaultScope {
     /// Include the container runtime and all containers.
     #[arg(long)]
     containers: bool,
+}
+
+/// Flags of `kontiki local exec`.
+#[derive(Debug, Args)]
+pub struct HostExecArgs {
+    #[command(flatten)]
+    host: HostArgs,
+    /// The program and its arguments.
+    #[arg(last = true, required = true)]
+    command: Vec<OsString>,
 }
 
 /// What a new host runs.
@@ -71,6 +84,43 @@ impl HostArgs {
                 )
                 .why(format!("its hosts are: {}", names.join(", ")))
             })
+    }
+}
+
+impl HostExecArgs {
+    /// Replaces this process with the program, in the namespaces of the host. `ctr` and `crictl` find the host's containerd.
+    ///
+    /// # Errors
+    /// There is no such host, or it does not run.
+    pub fn run(&self) -> Result<(), Failure> {
+        let host = self.host.find()?;
+
+        // Process 1 outlives a kontiki process that was killed. A host of an older version has none.
+        let Some(pid) = init::running(&host).or_else(|| running(&host)) else {
+            let start = about(&format!("restart {}", host.name), &host.cluster().name);
+
+            return Err(
+                Failure::new(FailureCode::Unavailable, format!("{} is not running", host.name))
+                    .fix(format!("start it: {start}")),
+            );
+        };
+
+        let socket = host.runtime_socket();
+
+        let error = Command::new("nsenter")
+            .args(["--mount", "--net", "--pid", "--uts", "--ipc"])
+            .args(["--target", &pid.to_string(), "--"])
+            .args(&self.command)
+            .env("PATH", command::shell::path())
+            .env("CONTAINERD_ADDRESS", &socket)
+            .env("CONTAINERD_NAMESPACE", "k8s.io")
+            .env(
+                "CONTAINER_RUNTIME_ENDPOINT",
+                format!("unix://{}", socket.display()),
+            )
+            .exec();
+
+        Err(error).step("cannot run nsenter")
     }
 }
 

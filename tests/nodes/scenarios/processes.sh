@@ -30,6 +30,29 @@ shows 'entered' on agent-0 findmnt -no SOURCE /run/entered
 shows '1' inside 'grep -c /rootfs/run/entered /proc/mounts'
 test ! -e /run/entered
 
+# The command for users enters the same namespaces, and finds the containerd of the host.
+exec_on() { "$KONTIKI" local exec "$1" --name "${FOLDER##*/}" -- "${@:2}"; }
+[ "$(exec_on agent-0 sh -c 'readlink /proc/self/ns/pid /proc/self/ns/mnt /proc/self/ns/net /proc/self/ns/uts /proc/self/ns/ipc')" = \
+    "$(namespaces "$(cat agent-0/init.pid)")" ]
+shows '*busybox:1.36*' exec_on agent-0 ctr images list --quiet
+shows 'from a pipe' ends 42 eval 'echo from a pipe | exec_on agent-0 sh -c "cat; exit 42"'
+shows '*no such host*' ends 6 exec_on agent-9 true
+
+# A merge keeps the other contexts, the selected namespace and a link, and refuses a file that it does not understand.
+at_home() { env -u KUBECONFIG -u SUDO_UID HOME="$FOLDER/home" "$@"; }
+merge() { at_home "$KONTIKI" local kubeconfig "${FOLDER##*/}" --merge; }
+mkdir -p home/.kube
+ln -s ../linked home/.kube/config
+echo 'clusters: 7' >home/linked
+shows '*it is not a kubeconfig*' ends 2 merge
+echo '{apiVersion: v1, kind: Config, users: [{name: kubernetes-admin, user: {token: "007"}}], contexts: [{name: work}]}' >home/linked
+merge
+at_home kubectl config set-context --current --namespace kube-system
+merge
+shows 'service/kube-dns' at_home kubectl get service kube-dns -o name
+shows "kontiki-${FOLDER##*/} work 007" at_home kubectl config view --raw -o 'jsonpath={.contexts[*].name} {.users[*].user.token}'
+test -L home/.kube/config
+
 # Process 1 reaps an orphan, and ignores signals.
 orphan=$(on agent-0 sh -c 'sleep 0.1 >/dev/null & echo $!')
 shows 'gone' on agent-0 sh -c "test -e /proc/$orphan || echo gone"
