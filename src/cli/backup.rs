@@ -305,7 +305,9 @@ async fn schedule(connection: &ConnectionFlags, schedule: &BackupSchedule) -> Co
         let report: BackupReport = members.backups(&BackupRequest::Report).await?;
 
         match report.failure {
-            Some(failure) if polls >= POLLS_BEFORE_FAILURE => return Err(failure),
+            Some(failure) if polls >= POLLS_BEFORE_FAILURE => {
+                return Err(writing::with_fix_for_credentials(&schedule.directory, failure));
+            }
             None if report.archives_to.as_ref() == Some(&schedule.directory) => {
                 let BackupSchedule {
                     directory,

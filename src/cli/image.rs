@@ -168,7 +168,7 @@ impl ImagePushArgs {
             if let Err(failure) = scope.list(&scope.namespace).await
                 && failure.code() != FailureCode::Permission as u8
             {
-                return Err(failure);
+                return Err(scope.with_fix_for_namespace(failure));
             }
 
             for source in &self.sources {
@@ -344,6 +344,19 @@ impl PushedImagesClient {
         }
 
         listed
+    }
+
+    /// A list of images is not found only if its namespace is missing.
+    fn with_fix_for_namespace(&self, failure: Failure) -> Failure {
+        if failure.code() != FailureCode::NotFound as u8 {
+            return failure;
+        }
+
+        let create = values::command_line!("kubectl create namespace {}", self.namespace);
+
+        failure.fix(format!(
+            "create it first, or push for all namespaces with --all-namespaces: {create}"
+        ))
     }
 
     async fn remove(&self, names: &[String], removed: &mut Vec<PushedImage>) -> Result<(), Failure> {

@@ -49,7 +49,11 @@ pub(super) fn create(
     run(async {
         let members = connection.members()?;
         let coverage = inclusion.prepare(connection).await;
-        let backup: Backup = members.backups(&BackupRequest::Create(dir.to_owned())).await?;
+
+        let backup: Backup = members
+            .backups(&BackupRequest::Create(dir.to_owned()))
+            .await
+            .map_err(|failure| with_fix_for_credentials(dir, failure))?;
 
         let Backup {
             name,
@@ -102,6 +106,41 @@ pub(super) fn create(
 
         output.print(&json, &lines.join("\n")).and(saved).and(of_images)
     })
+}
+
+/// Explains a server's failure to write to a bucket for which the shell of the caller has variables, which no server sees.
+pub(super) fn with_fix_for_credentials(dir: &Path, failure: Failure) -> Failure {
+    let prefix = match dir.to_str().and_then(|url| url.split_once("://")) {
+        Some(("s3", _)) => "AWS_",
+        Some(("gs", _)) => "GOOGLE_",
+        Some(("az", _)) => "AZURE_",
+        _ => return failure,
+    };
+
+    let mut names: Vec<String> = std::env::vars_os()
+        .filter_map(|(name, _)| name.into_string().ok())
+        .filter(|name| name.starts_with(prefix))
+        .collect();
+
+    names.sort();
+
+    let codes = [FailureCode::Other, FailureCode::Permission, FailureCode::NotFound];
+
+    if names.is_empty() || codes.into_iter().all(|code| failure.code() != code as u8) {
+        return failure;
+    }
+
+    let otherwise = failure
+        .advice()
+        .map(|advice| format!("\nif the servers have them, {advice}"))
+        .unwrap_or_default();
+
+    failure.fix(format!(
+        "the servers write the backups, and do not see the variables of this shell ({}); on each server, run \
+         `sudo systemctl edit kontiki`, add a line Environment=NAME=VALUE for each below [Service], and run \
+         `sudo systemctl restart kontiki`{otherwise}",
+        names.join(", ")
+    ))
 }
 
 /// An image that no node has is a fault of the cluster, which its status reports, and not one of this backup.

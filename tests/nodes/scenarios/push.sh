@@ -25,6 +25,7 @@ mkdir base top
 cp /bin/busybox base/
 
 build first
+shows '*kubectl create namespace missing*' ends 6 "$KONTIKI" image push --namespace missing "$work/site.tar"
 shows '*"developer" cannot create*' ends 8 image push "$work/site.tar"
 kubectl apply -f "$REPOSITORY/examples/images/pusher.yaml" >/dev/null
 kubectl create rolebinding pusher --clusterrole image-pusher --user developer --namespace shop >/dev/null
