@@ -80,7 +80,7 @@ impl ConfigUnsetArgs {
 }
 
 impl ConfigGetArgs {
-    /// Makes the changes, and prints all settings.
+    /// Makes the changes, and prints the settings that they name, or without changes all. JSON always has all.
     pub(super) fn run(&self, changes: &[(&str, Option<&str>)]) -> Result<(), Failure> {
         self.api.run(async |api| {
             let (verb, mut object) = stored(api).await?;
@@ -103,7 +103,11 @@ impl ConfigGetArgs {
                 None => json!({"name": name, "value": default, "origin": "default"}),
             });
 
-            let rows = settings.iter().map(|setting| {
+            let is_shown = |setting: &&Value| {
+                changes.is_empty() || changes.iter().any(|(name, _)| setting["name"] == *name)
+            };
+
+            let rows = settings.iter().filter(is_shown).map(|setting| {
                 ["name", "value", "origin"]
                     .map(|field| cell(&setting[field]))
                     .to_vec()

@@ -1,5 +1,5 @@
 //! Creates what manifests and charts expect from other distributions: the Service `kube-dns`, the role of a server's node,
-//! and on request the class names of k3s. It never changes or deletes what exists.
+//! and the class names of k3s. It never changes or deletes what exists.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -7,8 +7,12 @@ use std::time::Duration;
 use controller_runtime::failure::{is_already_exists, is_not_found};
 use controller_runtime::{Cache, Client, PatchKind, ResourceType, TypedWatcher, WatchSource, WatcherEvent};
 use json_tree::{Value, json};
-use k8s::k8s_openapi::api::core::v1::Node;
+use k8s::k8s_openapi::Metadata;
+use k8s::k8s_openapi::api::core::v1::{Node, PersistentVolumeClaim};
+use k8s::k8s_openapi::api::networking::v1::Ingress;
+use k8s::k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use netproxy::views::{self, CacheGroup, SERVICES, UntypedObject};
+use serde::de::DeserializeOwned;
 
 const CONTROL_PLANE: &str = "node-role.kubernetes.io/control-plane";
 /// The setting of the cluster that adds the classes of k3s.
@@ -20,18 +24,48 @@ const STORAGE_CLASSES: ResourceType =
 const INGRESS_CLASSES: ResourceType =
     ResourceType::cluster("networking.k8s.io", "v1", "ingressclasses", "IngressClass");
 
+/// The time in which a manifest or a user can define a class before Kontiki does.
+const DEFINITION_GRACE: Duration = Duration::from_secs(2);
 const RETRY_MIN: Duration = Duration::from_secs(1);
 /// A policy of the cluster may refuse a write for good.
 const RETRY_MAX: Duration = Duration::from_secs(300);
 
+/// A built-in class under the name that k3s has for it.
+struct K3sClass {
+    resource: ResourceType,
+    object: Value,
+    users: ClassUsers,
+}
+
+/// The kind of objects that name a class.
+#[derive(Clone, Copy)]
+enum ClassUsers {
+    Claims,
+    Ingresses,
+}
+
+/// When the classes of k3s are created: the value of the setting.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ClassCreation {
+    Never,
+    /// When an object needs one. Until then, the charts of Traefik and local-path can define theirs.
+    OnDemand,
+    Always,
+}
+
 /// Runs on the leader, for as long as it is polled.
 pub(super) async fn lead(client: Client, dns: IpAddr, has_ingress: bool) {
-    let mut classes = vec![(
-        STORAGE_CLASSES,
-        renamed(controllers::local_storage_class(), "local-path"),
-    )];
+    let mut classes = vec![K3sClass {
+        resource: STORAGE_CLASSES,
+        object: renamed(controllers::local_storage_class(), "local-path"),
+        users: ClassUsers::Claims,
+    }];
 
-    classes.extend(has_ingress.then(|| (INGRESS_CLASSES, renamed(ingress::ingress_class(), "traefik"))));
+    classes.extend(has_ingress.then(|| K3sClass {
+        resource: INGRESS_CLASSES,
+        object: renamed(ingress::ingress_class(), "traefik"),
+        users: ClassUsers::Ingresses,
+    }));
 
     tokio::join!(
         create_dns_service(&client, dns),
@@ -102,42 +136,119 @@ fn renamed(mut class: Value, name: &str) -> Value {
     class
 }
 
-/// Keeps the classes while the setting is on.
-async fn follow_setting(client: &Client, classes: &[(ResourceType, Value)]) {
+/// Creates the classes as the setting says.
+async fn follow_setting(client: &Client, classes: &[K3sClass]) {
     let mut caches = CacheGroup::new(client.clone());
     let settings = caches.follow::<UntypedObject>(views::settings(apiserver::SETTINGS_NAME), |_| true);
+    let mut creation = ClassCreation::Never;
 
     loop {
-        until_setting(&mut caches, &settings, true).await;
         let mut keeping = Vec::new();
 
-        for (resource, class) in classes {
-            keeping.push(keep_class(client, resource, class));
+        for class in classes {
+            keeping.push(async move {
+                match creation {
+                    ClassCreation::Never => std::future::pending().await,
+                    ClassCreation::OnDemand => create_on_demand(client, class).await,
+                    ClassCreation::Always => keep_class(client, &class.resource, &class.object).await,
+                }
+            });
         }
 
-        tokio::select! {
-            () = until_setting(&mut caches, &settings, false) => {}
-            _ = futures::future::join_all(keeping) => {}
-        }
+        creation = tokio::select! {
+            changed = changed_setting(&mut caches, &settings, creation) => changed,
+            _ = futures::future::join_all(keeping) => creation,
+        };
     }
 }
 
-/// The caches cannot be shared between threads, so they are borrowed exclusively.
-async fn until_setting(caches: &mut CacheGroup, settings: &Cache<UntypedObject>, wanted: bool) {
+/// Waits for another value than `present`. The caches cannot be shared between threads, so they are borrowed exclusively.
+async fn changed_setting(
+    caches: &mut CacheGroup,
+    settings: &Cache<UntypedObject>,
+    present: ClassCreation,
+) -> ClassCreation {
     loop {
         let found = settings.all().pop().unwrap_or_default();
 
-        if found
-            .data
-            .get(K3S_CLASSES)
-            .is_some_and(|value| value.trim() == "true")
-            == wanted
-        {
-            return;
+        let creation = match found.data.get(K3S_CLASSES).map(|value| value.trim()) {
+            Some("true") => ClassCreation::Always,
+            Some("on-demand") => ClassCreation::OnDemand,
+            _ => ClassCreation::Never,
+        };
+
+        if creation != present {
+            return creation;
         }
 
         caches.changed().await;
     }
+}
+
+/// Creates a class whenever it is missing and an object needs it.
+async fn create_on_demand(client: &Client, class: &K3sClass) {
+    let name = views::text(&class.object["metadata"]["name"]);
+    let mut caches = CacheGroup::new(client.clone());
+    let source = WatchSource::metadata(&class.resource).fields(&format!("metadata.name={name}"));
+    let existing = caches.follow::<UntypedObject>(source, |change| change.new.is_none());
+    caches.listed().await;
+
+    loop {
+        while existing.count() > 0 {
+            caches.changed().await;
+        }
+
+        match class.users {
+            ClassUsers::Claims => until_needed(client, name, class_of_unbound_claim).await,
+            ClassUsers::Ingresses => until_needed(client, name, class_of_ingress).await,
+        }
+
+        tokio::time::sleep(DEFINITION_GRACE).await;
+        create(client, &class.resource, &class.object).await;
+
+        // The cache learns of the class in this time.
+        tokio::time::sleep(RETRY_MIN).await;
+    }
+}
+
+/// Waits until an object needs a class. It keeps no objects in memory, because most clusters wait for ever.
+async fn until_needed<K>(client: &Client, name: &str, needed_by: fn(&K) -> Option<&str>)
+where
+    K: Metadata<Ty = ObjectMeta> + DeserializeOwned + Send + Sync + 'static,
+{
+    let mut users = TypedWatcher::<K>::new(client.clone(), WatchSource::all(&ResourceType::of::<K>()));
+
+    loop {
+        let objects = match users.next().await {
+            WatcherEvent::Listed(objects) => objects,
+            WatcherEvent::Applied(object) => vec![object],
+            WatcherEvent::Deleted(_) => continue,
+        };
+
+        if objects.iter().any(|object| needed_by(object) == Some(name)) {
+            return;
+        }
+    }
+}
+
+fn class_of_unbound_claim(claim: &PersistentVolumeClaim) -> Option<&str> {
+    let spec = claim.spec.as_ref()?;
+
+    if spec.volume_name.as_ref().is_some_and(|name| !name.is_empty()) {
+        return None;
+    }
+
+    annotation(&claim.metadata, "volume.beta.kubernetes.io/storage-class")
+        .or(spec.storage_class_name.as_deref())
+}
+
+fn class_of_ingress(ingress: &Ingress) -> Option<&str> {
+    let named = ingress.spec.as_ref()?.ingress_class_name.as_deref();
+    named.or(annotation(&ingress.metadata, "kubernetes.io/ingress.class"))
+}
+
+fn annotation<'a>(metadata: &'a ObjectMeta, key: &str) -> Option<&'a str> {
+    metadata.annotations.as_ref()?.get(key).map(String::as_str)
 }
 
 /// Creates a class whenever it is missing, so that it takes the place of an imported one that the user deletes.
