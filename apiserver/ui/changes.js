@@ -37,7 +37,7 @@ export async function changesCard(path, target) {
   return card("Recent changes",
     table([
       ["When", ({ time }) => time && h("span", { title: clock(time) }, ago(time))],
-      ["Writer", writer, "long"],
+      ["Writer", writer, "long writer"],
       ["Change", (row) => [row.target !== target && h("div", {}, link("timeline", row.target, `${row.target.resource}/${row.target.name}`)), described(row)], "long wide plain"],
       ["Repair", repair],
     ], rows.slice(0, CHANGES_MAX), "The history has no change of this workload."),

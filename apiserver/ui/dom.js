@@ -76,6 +76,12 @@ export function styledText(text, { color = "var(--text)", background = "var(--co
  */
 export const mark = (tone, text) => h("span", { class: `mark ${tone}` }, text);
 
+/**
+ * A state in a table, with the beginning of its reason.
+ * @type {(state: {tone: Tone, text: string, why?: string}, more?: Child) => Child}
+ */
+export const stateCell = ({ tone, text, why }, more) => [mark(tone, text), more, h("p", { class: "quiet why", title: why }, why)];
+
 export function tile(label, value, note, tone) {
   return h("div", { class: "tile" }, h("span", {}, label), h("strong", { class: tone }, value), h("span", {}, note));
 }

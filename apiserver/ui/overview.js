@@ -51,13 +51,18 @@ function headline({ health = "unknown", workers, findings = [] }) {
   const down = findings.filter(({ name }) => name === "WorkloadDown").length;
   if (down > 0) return mark("bad", `The cluster is ${health}; ${counted(down, "workload")} ${down > 1 ? "are" : "is"} down`);
   if (health === "unknown") return mark("warn", "The health of the cluster is unknown");
+
   const unready = workers?.unreadyWorkloads?.length;
-  if (unready > 0) return mark(health === "unavailable" ? "bad" : "warn", `The cluster is ${health}; ${counted(unready, "workload")} ${unready > 1 ? "have" : "has"} no ready pod`);
   const stalled = findings.filter(({ name }) => name === "RolloutStalled").length;
-  if (stalled > 0) return mark(health === "unavailable" ? "bad" : "warn", `The cluster is ${health}; ${counted(stalled, "rollout")} ${stalled > 1 ? "have" : "has"} stalled`);
   const failing = workers?.failingPods?.length;
-  const but = failing > 0 ? `; ${counted(failing, "pod")} ${failing > 1 ? "keep" : "keeps"} failing` : "";
-  return mark(TONES[health] ?? "warn", `The cluster is ${health}${but}`);
+  const trouble = [
+    unready > 0 && `${counted(unready, "workload")} ${unready > 1 ? "have" : "has"} no ready pod`,
+    stalled > 0 && `${counted(stalled, "rollout")} ${stalled > 1 ? "have" : "has"} stalled`,
+    failing > 0 && `${counted(failing, "pod")} ${failing > 1 ? "keep" : "keeps"} failing`,
+  ].find(Boolean);
+
+  if (!trouble) return mark(TONES[health] ?? "warn", `The cluster is ${health}`);
+  return mark(TONES[health] === "bad" ? "bad" : "warn", `The cluster is ${health}; ${trouble}`);
 }
 
 /** @type {(status: Json, parameters: ViewParameters, resources: Resource[]) => Child} */

@@ -19,7 +19,7 @@ export function podCounts(kind, { spec, status = {} }) {
 
   // A StatefulSet leaves the pods below its partition as they are.
   const held = spec.updateStrategy?.rollingUpdate?.partition ?? 0;
-  return { wanted, ready, updated, outdated: Math.max(0, present - updated - held) };
+  return { wanted, ready, outdated: Math.max(0, present - updated - held) };
 }
 
 /**

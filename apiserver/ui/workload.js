@@ -3,7 +3,7 @@
 import * as api from "./api.js";
 import { changesCard } from "./changes.js";
 import { editHint } from "./confirm.js";
-import { age, card, code, h, link, mark, number, quiet, SEVERITY, table, tile } from "./dom.js";
+import { age, card, code, counted, h, link, mark, number, quiet, SEVERITY, stateCell, table, tile } from "./dom.js";
 import { eventsOf, eventTable, live, objectLink, paged, qualified, WORKLOADS } from "./lists.js";
 import { podState } from "./pod.js";
 import { deleteButton, restartButton, scaleButton } from "./repairs.js";
@@ -13,7 +13,7 @@ import { podColumns, usageReader } from "./usage.js";
 /** Number of pods that are read. Beyond it, only those that are pending or have failed are added. */
 const PODS_MAX = 500;
 const PAGE_PODS = 10;
-const REVISIONS_MAX = 5;
+const REVISIONS_MAX = 3;
 const REVISION = "deployment.kubernetes.io/revision";
 
 /** @type {View} */
@@ -96,7 +96,7 @@ function stateCard(path, workload, pods, replicaSets) {
   const buttons = [counts && restartButton(path, workload), "replicas" in spec && scaleButton(path, workload)];
   const tiles = counts && h("div", { class: "tiles" },
     tile("Ready", `${counts.ready} of ${counts.wanted}`, null, counts.ready < counts.wanted && "warn"),
-    tile("Up to date", `${counts.updated} of ${counts.wanted}`, null, counts.outdated > 0 && "warn"),
+    tile("Left to replace", counted(counts.outdated, "pod"), null, counts.outdated > 0 && "warn"),
     tile("Strategy", (spec.strategy ?? spec.updateStrategy).type),
     tile("Age", age(metadata.creationTimestamp)));
 
@@ -126,8 +126,8 @@ function revisions(replicaSets) {
   return [h("h3", {}, "Rollout"), table([
     ["Revision", (row) => objectLink("replicasets.apps", row.metadata, number(numberOf(row))), "titled"],
     ["Pods", state],
-    ["Images", ({ spec }) => images(spec.template), "long wide"],
     ["Age", ({ metadata }) => age(metadata.creationTimestamp), "number"],
+    ["Images", ({ spec }) => images(spec.template), "long wide plain"],
   ], newest.filter((row, index) => index < REVISIONS_MAX || row.spec.replicas))];
 }
 
@@ -139,7 +139,7 @@ function podsCard(pods, isCut, usage, parameters) {
     isCut && h("p", { class: "warn" }, `This list has only the first ${number(PODS_MAX)} pods, and those that are pending or have failed.`),
     table([
       ["Name", ({ metadata }) => objectLink("pods", metadata, metadata.name), "long name"],
-      ["State", ({ state }) => [mark(state.tone, state.text), h("p", { class: "quiet" }, state.why)], "long plain"],
+      ["State", ({ state }) => stateCell(state), "long plain"],
       ...podColumns(usage, (pod) => [pod]),
       ["Repair", deleteButton],
     ], shown, pods ? "It has no pods." : "You may not list its pods."), pager);
@@ -153,7 +153,7 @@ async function jobsCard(cronJob, parameters) {
 
   return card("Jobs", table([
     ["Name", ({ metadata }) => objectLink("jobs.batch", metadata, metadata.name), "long name"],
-    ["State", ({ state }) => [mark(state.tone, state.text), h("p", { class: "quiet" }, state.why)], "long plain"],
+    ["State", ({ state }) => stateCell(state), "long plain"],
     ["Age", ({ metadata }) => age(metadata.creationTimestamp), "number"],
   ], shown, jobs ? "It has no jobs." : "You may not list its jobs."), pager);
 }

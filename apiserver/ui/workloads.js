@@ -1,7 +1,7 @@
 // The pods of all namespaces or of one below their owners, those with a problem first. One owner opens in `workload.js`.
 
 import * as api from "./api.js";
-import { card, groups, h, link, mark, number, quiet, SEVERITY, table } from "./dom.js";
+import { card, groups, h, link, number, quiet, SEVERITY, stateCell, table } from "./dom.js";
 import { field, live, namespacePicker, objectLink, paged, qualified, scope, scopeNote } from "./lists.js";
 import { pod, podState } from "./pod.js";
 import { workloadState } from "./rollout.js";
@@ -117,9 +117,8 @@ function roots(all, usage, parameters, hasNamespaces) {
   };
 
   /** @param {Json} row */
-  const state = ({ state, metadata, hidden }) => [mark(state.tone, state.text),
-    hidden > 0 && [" ", link("workloads", { namespace: metadata.namespace, owner: metadata.uid }, `show all ${number(hidden + CHILDREN_MAX)}`)],
-    h("p", { class: "quiet" }, state.why)];
+  const state = ({ state, metadata, hidden }) => stateCell(state,
+    hidden > 0 && [" ", link("workloads", { namespace: metadata.namespace, owner: metadata.uid }, `show all ${number(hidden + CHILDREN_MAX)}`)]);
 
   const [shown, pager] = paged("workloads", parameters, below(parameters.owner), "page", ROOTS_MAX);
   return [table([
