@@ -39,7 +39,9 @@ done
 reasons='/kontiki/v1/scheduling?namespace=shop&pod=huge'
 for host in 1 2 3; do
     shows '*"name":"server-2","reasons":?"Insufficient cpu"*' outside kubectl --server "https://172.30.0.$host:6443" get --raw "$reasons"
-    shows '40[13]' fetch -k -H 'kontiki-relay: scheduler' -o /dev/null -w '%{http_code}' "https://172.30.0.$host:6443$reasons"
+    for path in "$reasons" /kontiki/v1/restore-points; do
+        shows '40[13]' fetch -k -H 'kontiki-relay: scheduler' -o /dev/null -w '%{http_code}' "https://172.30.0.$host:6443$path"
+    done
 done
 
 # Every metric that an alert or a panel reads exists on some server.

@@ -24,6 +24,8 @@ FLAGS = [
 ]
 # The length of a view in pixels by the width of the window, however many objects the cluster has.
 HEIGHTS_MAX = {390: 7000, 1280: 4000}
+# Control+A, and the key that releases Control.
+SELECT_ALL = "\ue009a\ue000"
 OPENER = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 until = functools.partial(wait.until, seconds=int(os.environ.get("PATIENCE", "150")), pause=0.2)
 
@@ -46,6 +48,12 @@ def view(page, name, *texts):
 
 def go(page, fragment):
     page.run("location.hash = arguments[0]", fragment)
+
+
+def switch_edit(page):
+    page.run("document.querySelector('main').append('Before the switch')")
+    page.click("css selector", "#edit")
+    page.sees_no("Before the switch")
 
 
 class Browser:
@@ -104,6 +112,10 @@ class Browser:
         media = {"features": [{"name": "prefers-color-scheme", "value": scheme}]}
         for command, parameters in (("setDeviceMetricsOverride", size), ("setEmulatedMedia", media)):
             self.call("/goog/cdp/execute", {"cmd": f"Emulation.{command}", "params": parameters})
+
+    def download_to(self, folder):
+        parameters = {"behavior": "allow", "downloadPath": folder}
+        self.call("/goog/cdp/execute", {"cmd": "Browser.setDownloadBehavior", "params": parameters})
 
     def photograph(self, path):
         pathlib.Path(path).write_bytes(base64.b64decode(self.call("/screenshot")))

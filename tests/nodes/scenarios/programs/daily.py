@@ -8,7 +8,8 @@ import pathlib
 import random
 
 import browser
-from browser import go, run, view
+import repairs
+from browser import go, run, switch_edit, view
 
 MARKUP = "<img src=x onerror=alert(1)>"
 TEXT = "return document.querySelector('#manifest').value"
@@ -25,6 +26,22 @@ FAKE_STATUS = """const [text, status] = arguments;
 WRONG_HUNKS = """return import('./diff.js').then(({merge}) => arguments[0].filter(([one, other]) =>
     [merge(one, other, one), merge(one, one, other), merge(one, other, other)]
         .some(({lines}) => `${lines}` !== `${other}`)))"""
+ROLLOUT_STATES = """return import('./rollout.js').then(({workloadState}) => arguments[0].map(([kind, spec, status]) =>
+    workloadState(kind, {metadata: {generation: 2}, spec: {replicas: 2, ...spec},
+        status: {observedGeneration: 2, replicas: 2, readyReplicas: 2, ...status}}).tone))"""
+# A workload whose two pods are ready is green only if its rollout has ended.
+DAEMONS = {"desiredNumberScheduled": 2, "currentNumberScheduled": 2, "numberReady": 2}
+ROLLOUTS = [
+    ("Deployment", {}, {"updatedReplicas": 2}, "good"),
+    ("Deployment", {}, {"updatedReplicas": 2, "observedGeneration": 1}, "warn"),
+    ("Deployment", {}, {"updatedReplicas": 1, "replicas": 3}, "warn"),
+    ("Deployment", {"paused": True}, {}, "warn"),
+    ("StatefulSet", {}, {"updatedReplicas": 1}, "warn"),
+    ("StatefulSet", {"updateStrategy": {"rollingUpdate": {"partition": 1}}}, {"updatedReplicas": 1}, "good"),
+    ("StatefulSet", {"updateStrategy": {"type": "OnDelete"}}, {}, "warn"),
+    ("DaemonSet", {}, DAEMONS | {"updatedNumberScheduled": 1}, "warn"),
+    ("DaemonSet", {}, DAEMONS | {"updatedNumberScheduled": 2}, "good"),
+]
 ODD_STRINGS = [
     *["on", "Off", "y", "N", "~", "null", "1e3", "1E3", ".5", "0x1F", "0o7", "010", "1_000", "12:30", ".inf", ".NaN"],
     *["NaN", "2026-01-31", "<<", "=", "---", "...", "-", "?", "*a", "&a", "!a", "%a", "@a", "|", ">"],
@@ -65,12 +82,6 @@ def review(page, old, new):
 def save(page):
     page.click("css selector", "#save")
     page.sees("The object was saved")
-
-
-def switch_edit(page):
-    page.run("document.querySelector('main').append('Before the switch')")
-    page.click("css selector", "#edit")
-    page.sees_no("Before the switch")
 
 
 def workloads(page, pods):
@@ -234,6 +245,66 @@ def deletion(page):
     view(page, "deletion", "deleted with deployments.apps team/late", "written by")
 
 
+def earlier_change(page):
+    """A finding has the changes before it, which the page can revert."""
+    change = {"resource": "configmaps", "namespace": "team", "name": "mode", "change": "updated", "what": MARKUP}
+    create("v1", "ConfigMap", "mode", data={"mode": "fast"})
+    metadata = stored("configmap/mode")["metadata"]
+    change |= {"before": int(metadata["resourceVersion"]), "time": metadata["creationTimestamp"]}
+    change |= {"user": "ci", "client": "helm"}
+    kubectl("patch", "configmap/mode", "--type=merge", "-p", "data: {mode: slow}")
+
+    finding = {"name": "WorkloadNotReady", "severity": "info", "subject": "deployment/team/a", "changes": [change]}
+    workers = {"nodes": 1, "unreadyNodes": [], "pendingPods": [], "unreadyWorkloads": [{"name": "a"}]}
+    report = {"health": "healthy", "members": [], "findings": [finding], "workers": workers}
+    report |= {"backups": {"last": {"time": change["time"]}}, "volumeBackups": {"hookFailed": 1}}
+    page.run(FAKE_STATUS, json.dumps(report), 200)
+    go(page, "overview?changed")
+    page.sees("1 workload has no ready pod", f"ago by helm (user ci): {MARKUP}", "Incomplete", "failed for 1 volume")
+
+    repairs.press(page, "Revert")
+    repairs.confirm(page, "configmaps team/mode was reverted")
+    assert stored("configmap/mode")["data"] == {"mode": "fast"}
+
+
+def workload_pages(page):
+    """The kinds that the cluster with nodes lacks, and the changes of what a workload uses."""
+    create("v1", "ConfigMap", "db", data={"pool": "small"})
+    create("v1", "Secret", "db", stringData={"word": "confidential"})
+    container = {"name": "db", "image": "db:1", "envFrom": [{"configMapRef": {"name": "db"}}]}
+    pod = {"containers": [container], "volumes": [{"name": "key", "secret": {"secretName": "db"}}]}
+    for kind in ("DaemonSet", "StatefulSet"):
+        selector = {"matchExpressions": [{"key": "kind", "operator": "In", "values": [kind]}]}
+        template = {"metadata": {"labels": {"kind": kind}}, "spec": pod}
+        create("apps/v1", kind, "db", spec={"selector": selector, "template": template})
+    kubectl("patch", "statefulset/db", "-p", "spec: {persistentVolumeClaimRetentionPolicy: {whenScaled: Delete}}")
+    kubectl("patch", "secret/db", "-p", "stringData: {word: classified}")
+    kubectl("patch", "configmap/db", "-p", f"data: {{pool: '{MARKUP}'}}")
+
+    go(page, "workloads?resource=statefulsets.apps&namespace=team&name=db")
+    view(page, "statefulset", "0 of 1 ready", "db-0", f"data.pool small → {MARKUP}", "data.word (hidden) → (hidden)")
+    repairs.press(page, "Revert", "until you restart them")
+    repairs.confirm(page, "configmaps team/db was reverted")
+    assert stored("configmap/db")["data"] == {"pool": "small"}
+    repairs.press(page, "Scale", "1 → 1 replica")
+    page.type("#replicas", browser.SELECT_ALL + "0")
+    page.sees("All pods stop", "The claims of the removed pods are deleted")
+    repairs.confirm(page, "StatefulSet team/db is scaled to 0")
+    page.sees("It has no pods")
+
+    go(page, "workloads?resource=daemonsets.apps&namespace=team&name=db")
+    page.sees("DaemonSet team/db", "Restart")
+    page.sees_no("Scale")
+    kubectl("create", "cronjob", "report", "--image=web", "--schedule=0 0 29 2 *")
+    kubectl("create", "job", "report-now", "--from=cronjob/report")
+    go(page, "workloads?resource=cronjobs.batch&namespace=team&name=report")
+    page.click("link text", "report-now")
+    page.sees("Job team/report-now", "Unschedulable")
+    kubectl("delete", "daemonset/db", "statefulset/db", "cronjob/report")
+
+    assert page.run(ROLLOUT_STATES, [row[:3] for row in ROLLOUTS]) == [row[3] for row in ROLLOUTS]
+
+
 def status(page):
     go(page, "overview")
     # The nodes have no agents.
@@ -252,6 +323,9 @@ def status(page):
     go(page, "overview?again")
     view(page, "status-unknown", "health of the cluster is unknown", "CheckIncomplete", "warning", MARKUP)
     page.sees("kubectl get pods")
+    earlier_change(page)
+    page.run(FAKE_STATUS, json.dumps(report), 200)
+    go(page, "overview?unknown")
     page.click("link text", "pod/team/a")
     page.run("window.fetch = realFetch")
     page.sees("This pod does not exist")
@@ -292,5 +366,6 @@ def work(page, pods):
     helm(page)
     warnings(page)
     deletion(page)
+    workload_pages(page)
     status(page)
     as_tenant(page)

@@ -6,7 +6,8 @@ import subprocess
 import sys
 
 import browser
-from browser import go, run, view
+import repairs
+from browser import go, run, switch_edit, view
 
 KONTIKI, MARKUP = os.environ["KONTIKI"], sys.argv[1]
 BUNDLE_BYTES_MAX = 300_000
@@ -15,6 +16,8 @@ FETCH = """return fetch(arguments[1], {method: arguments[0],
 SOCKET = """return import('./api.js').then((api) => new Promise((resolve) => {
     const socket = api.socket('/api/v1/namespaces/shop/pods/writer/exec?stdout=true&command=true', 'v5.channel.k8s.io');
     socket.onopen = socket.onerror = ({type}) => resolve(type) }))"""
+SCALES = "return [...document.querySelectorAll('.scale')].map((scale) => scale.innerText.split('\\n'))"
+TOPS = "return ['#findings', '.tiles'].map((part) => document.querySelector(part).getBoundingClientRect().top)"
 ESCAPE = "\ue00c"
 
 
@@ -39,6 +42,10 @@ def read(page):
     view(page, "overview", "The cluster is healthy", "3 of 3 answer", "kontiki backup schedule", "Insufficient cpu")
     page.sees("1 pod keeps failing", "shop/crashing", "CrashLoopBackOff", "server-2")
     same_findings(page)
+    page.emulate(390, "light")
+    findings, tiles = page.run(TOPS)
+    assert findings < tiles
+    page.emulate(1280, "light")
     page.click("link text", "Workloads")
     page.sees("All namespaces", "shop/web")
     go(page, "workloads?namespace=shop&pod=crashing")
@@ -137,6 +144,8 @@ def as_viewer(page):
     page.sees("system:serviceaccount:shop:default", "cannot get path")
     go(page, "workloads?namespace=shop")
     page.sees("Deployment web")
+    switch_edit(page)
+    repairs.refused(page)
     go(page, "workloads?namespace=kube-system")
     page.sees('cannot list resource "pods"')
     page.click("css selector", "#sign-out")
@@ -168,11 +177,15 @@ with browser.started() as page:
     files = "performance.getEntriesByType('resource').filter(({name}) => name.includes('/ui/'))"
     assert 0 < page.run(f"return {files}.reduce((sum, file) => sum + file.decodedBodySize, 0)") < BUNDLE_BYTES_MAX
     daily(page)
+    repairs.without_edit(page)
     undelete(page)
     revert(page)
     terminal(page)
     go(page, "overview")
     view(page, "graphs", "The cluster is", "99 % below", "used ")
+    scales = page.run(SCALES)
+    assert len(scales) == 6 and all(len(set(labels)) == 3 and labels[2] == "0" for labels in scales), scales
+    repairs.work(page)
     page.click("css selector", "#sign-out")
     page.sees("Sign in")
     page.open(link)
