@@ -5,7 +5,7 @@ use std::sync::Arc;
 use access::seal::{Keyring, OsRandom};
 use json_tree::json;
 use netproxy::views::UntypedObject;
-use raft_store::{Key, Revision, Store, StoredObject};
+use raft_store::{Key, Revision, StoredObject};
 
 use super::*;
 
@@ -109,7 +109,7 @@ impl Cluster {
         let versions = pods.into_iter().zip(1..).map(stored).collect();
 
         Self {
-            view: Store::in_memory().view().rewritten(Revision(1 << 20), &versions),
+            view: View::default().rewritten(Revision(1 << 20), &versions),
             keyring,
             memory: VersionMemory::default(),
         }
