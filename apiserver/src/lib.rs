@@ -52,6 +52,7 @@ pub use filters::authorization::AuthorizationWebhooks;
 pub use filters::metrics::memory::memory_limit_of_host;
 pub use filters::traces::TraceCollector;
 pub use handlers::connect::node_stream::{NodeStream, NodeStreamError};
+pub use handlers::history::disclosure::disclose_changes;
 pub use handlers::history::reach::{NamespaceLineage, lineage};
 pub use kinds::coordination::until_renewal;
 pub use remote::{KubeletCredentials, RemoteApiClient, RemoteRequestError, WebhookCredentials, tunnel};

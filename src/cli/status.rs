@@ -7,7 +7,7 @@ use command::terminal::line;
 use jiff::Timestamp;
 use json_tree::{Value, json};
 use kontiki_cluster::peers::MemberList;
-use kontiki_health::status::{ClusterHealth, FindingName, HealthFinding, LOG, RECOVER, RENEW, RESTART};
+use kontiki_health::status::{ClusterHealth, FindingName, HealthFinding, LOG, RECOVER, RENEW, RESTART, age};
 use netproxy::views::{items, text};
 use serde::Deserialize as _;
 
@@ -30,8 +30,11 @@ const OF_OPERATORS: [&str; 8] = [
     "kontiki volume ",
 ];
 
-const OF_USERS: [&str; 5] = [
+const OF_USERS: [&str; 8] = [
     "kubectl ",
+    "kontiki revert ",
+    "kontiki undelete ",
+    "kontiki image ",
     "kontiki notify ",
     "kontiki config set ",
     "kontiki top ",
@@ -126,6 +129,20 @@ impl StatusArgs {
             }
         }
 
+        // Both commands of a repair need the flags.
+        if !finding["changes"].is_null() {
+            let commands: Vec<_> = fix
+                .split(" && ")
+                .map(|command| self.with_flags(command))
+                .collect();
+            return Ok(commands.join(" && "));
+        }
+
+        Ok(self.with_flags(fix))
+    }
+
+    /// Advice that ends with a command, with the flags for the cluster of this one.
+    fn with_flags(&self, fix: &str) -> String {
         // A command with sudo is for the host that the advice names.
         let ends_with = |commands: &[&str]| {
             commands.iter().any(|command| fix.contains(command))
@@ -133,11 +150,15 @@ impl StatusArgs {
                 && !fix.contains("sudo ")
         };
 
-        Ok(match fix {
+        match fix {
+            _ if fix.starts_with("helm ") => {
+                let flags = self.connection.kubectl_flags().to_string();
+                format!("{fix}{}", flags.replacen(" --context ", " --kube-context ", 1))
+            }
             _ if ends_with(&OF_OPERATORS) => format!("{fix}{}", self.connection.flags()),
             _ if ends_with(&OF_USERS) => format!("{fix}{}", self.connection.kubectl_flags()),
             _ => fix.to_owned(),
-        })
+        }
     }
 }
 
@@ -170,7 +191,7 @@ fn complete(status: &mut Value) {
 /// The text for a status in JSON. A server of `kontiki dev` has no members.
 fn page(status: &Value) -> Result<String, Failure> {
     let servers = MemberList::deserialize(status).step("cannot read the answer of the server")?;
-    let mut lines = vec![format!("Cluster       {}", line(text(&status["health"])))];
+    let mut lines = vec![format!("Cluster       {}", line(&headline(status)))];
 
     if !servers.members.is_empty() {
         let tolerance = servers
@@ -203,7 +224,36 @@ fn page(status: &Value) -> Result<String, Failure> {
     Ok(lines.join("\n"))
 }
 
-/// A finding, its symptoms, and the next step.
+/// The health, which says nothing about a workload that has been without a ready pod only for a moment.
+fn headline(status: &Value) -> String {
+    let health = text(&status["health"]);
+
+    match items(&status["workers"]["unreadyWorkloads"]) {
+        _ if health != ClusterHealth::Healthy.as_str() => health.to_owned(),
+        [] => health.to_owned(),
+        [only] => {
+            let [kind, namespace, name] = ["reason", "namespace", "name"].map(|field| text(&only[field]));
+            format!("{health}, but {kind} {namespace}/{name} has no ready pod")
+        }
+        several => format!("{health}, but {} workloads have no ready pod", several.len()),
+    }
+}
+
+/// `2m ago by helm (user ci): image web:1 → web:2`
+fn change_line(change: &Value) -> String {
+    let time = text(&change["time"]).parse().unwrap_or_default();
+    let [client, user, what] = ["client", "user", "what"].map(|field| text(&change[field]));
+
+    let author = match (client, user) {
+        (_, "") => String::new(),
+        ("", _) => format!(" by user {user}"),
+        _ => format!(" by {client} (user {user})"),
+    };
+
+    line(&format!("{} ago{author}: {what}", age(time, Timestamp::now())))
+}
+
+/// A finding, its symptoms, the changes before it, and the next step.
 fn incident(findings: &[Value]) -> String {
     // Messages contain what users wrote, which must not control the terminal.
     let field = |finding: &Value, name: &str| line(text(&finding[name]));
@@ -240,7 +290,16 @@ fn incident(findings: &[Value]) -> String {
 
     steps.dedup();
     steps.extend(steps.is_empty().then(|| field(cause, "fix")));
-    lines.extend(steps.iter().map(|step| format!("  next  {step}")));
+
+    let changes = items(&cause["changes"]);
+    let next = if changes.is_empty() { "next" } else { "next   " };
+
+    lines.extend(
+        changes
+            .iter()
+            .map(|change| format!("  changed  {}", change_line(change))),
+    );
+    lines.extend(steps.iter().map(|step| format!("  {next}  {step}")));
     lines.join("\n")
 }
 

@@ -40,7 +40,7 @@ mod witness;
 pub use advice::{LOG, RECOVER, RENEW, RESTART};
 pub use catalog::{ClusterHealth, FindingName, FindingSeverity};
 pub(crate) use finding::namespace;
-pub use finding::{FindingCause, FindingItem, HealthFinding};
+pub use finding::{FindingCause, FindingItem, HealthFinding, PrecedingChange};
 pub use own::ServerParts;
 pub use report::HealthReporter;
 pub use served::age;

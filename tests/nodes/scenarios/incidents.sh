@@ -56,7 +56,7 @@ app shop agent-0
 shows '*VolumeBackupFailing*typo/data*' messages
 kubectl -n full exec deploy/web -- sh -c 'cat /dev/zero >/d/dump' 2>/dev/null || true
 kubectl -n typo set image deployment/web main=absent:1 >/dev/null
-told typo 'Image'
+told typo 'image'
 told full 'VolumeFull'
 before=$(beats)
 shows "!($before)" beats

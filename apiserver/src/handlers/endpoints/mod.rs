@@ -11,6 +11,7 @@ mod unreadable;
 mod usage;
 pub(crate) mod web;
 
+use crate::handlers::history::disclosure;
 use crate::handlers::{connect, history, transaction};
 use crate::resources::encoding::negotiate::PLAIN;
 use crate::resources::encoding::reply::{self, ApiResponse};
@@ -121,5 +122,8 @@ async fn status(context: &RequestContext) -> Tree {
     };
 
     let own = access::UserInfo::authenticated(access::users::APISERVER, &[access::groups::MASTERS]);
-    host.status(server.client(own, "kontiki-status")).await
+    let mut status = host.status(server.client(own, "kontiki-status")).await;
+
+    disclosure::disclose_changes(&mut status, |change| disclosure::may_read(context, change));
+    status
 }

@@ -5,6 +5,7 @@
 mod automatic;
 mod conflicts;
 mod deletions;
+pub(crate) mod disclosure;
 mod fields;
 mod horizon;
 mod items;

@@ -24,8 +24,9 @@ const CHAT_BYTES_MAX: usize = 1900;
 const BYTES_MIN: usize = 230;
 
 /// Symptoms with other names are only counted.
-const SPELLED_OUT: [FindingName; 4] = [
+const SPELLED_OUT: [FindingName; 5] = [
     FindingName::WorkloadDown,
+    FindingName::RolloutStalled,
     FindingName::VolumeLost,
     FindingName::ImageLost,
     FindingName::ServerUnreachable,

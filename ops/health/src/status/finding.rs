@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 
 use controller_runtime::fair_queue::FairQueue;
+use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::catalog::{ClusterHealth, FindingName, FindingSeverity};
@@ -37,6 +38,10 @@ pub struct HealthFinding {
     /// The finding of which this one is a symptom. In a status, symptoms directly follow their cause.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cause: Option<FindingCause>,
+    /// What was changed before a workload failed, the best fit first. All that comes from the history of objects is only here,
+    /// because `apiserver::disclose_changes` decides for each reader. Notifications and metrics never have it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub changes: Vec<PrecedingChange>,
     /// The subjects whose failure would explain this finding, such as the node of a pod.
     #[serde(skip)]
     pub(crate) needs: Vec<String>,
@@ -52,6 +57,38 @@ pub struct FindingItem {
     pub subject: String,
     /// What is wrong with this one.
     pub what: String,
+}
+
+/// A change that came before a finding. It need not be the cause.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct PrecedingChange {
+    /// The resource with its group, such as `deployments.apps`.
+    pub resource: String,
+    /// Empty for an object of the cluster.
+    pub namespace: String,
+    /// The name of the object or of the pushed image.
+    pub name: String,
+    /// The revision that the change has written.
+    pub revision: u64,
+    /// The revision to which its undo returns.
+    pub before: u64,
+    /// When it was made.
+    pub time: Timestamp,
+    /// Empty if the author is unknown.
+    pub user: String,
+    /// The field manager or the program.
+    pub client: String,
+    /// `created`, `updated` or `deleted`.
+    pub change: String,
+    /// One line with the fields and their values. It has no value of a Secret.
+    pub what: String,
+    /// The command that takes the change back.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub undo: Option<String>,
+    /// Replaces the `fix` of the finding for a reader who may see this change.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) repair: Option<String>,
 }
 
 /// Refers to the first finding of an incident, or to one of its items.
@@ -84,6 +121,7 @@ impl HealthFinding {
             server: None,
             items: Vec::new(),
             cause: None,
+            changes: Vec::new(),
             needs: Vec::new(),
             explains: Vec::new(),
         }

@@ -10,7 +10,7 @@ use super::catalog::FindingName;
 use super::finding::{FindingCause, HealthFinding};
 
 /// What can explain other findings. Each can itself be explained only by those before it.
-const CAUSES: [FindingName; 9] = [
+const CAUSES: [FindingName; 11] = [
     FindingName::NodeRuntimeDown,
     FindingName::NodeNotReady,
     FindingName::NodeSilent,
@@ -20,11 +20,15 @@ const CAUSES: [FindingName; 9] = [
     FindingName::NodePressure,
     FindingName::VolumeFull,
     FindingName::WorkloadDown,
+    FindingName::RolloutStalled,
+    FindingName::WorkloadNotReady,
 ];
 
 /// What can be explained, in the order in which users care. Any other finding needs attention also when the cause is gone.
-const SYMPTOMS: [FindingName; 15] = [
+const SYMPTOMS: [FindingName; 17] = [
     FindingName::WorkloadDown,
+    FindingName::RolloutStalled,
+    FindingName::WorkloadNotReady,
     FindingName::VolumeLost,
     FindingName::ImageLost,
     FindingName::ServerUnreachable,

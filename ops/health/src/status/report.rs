@@ -153,7 +153,14 @@ impl HealthReporter {
         Arc::new(move || {
             let client = lock(&reporter.0.client).clone();
             let reporter = reporter.clone();
-            Box::pin(async move { Some(reporter.evaluated(client?, Duration::ZERO).await.json.clone()) })
+
+            Box::pin(async move {
+                let mut status = reporter.evaluated(client?, Duration::ZERO).await.json.clone();
+
+                // The join token gives access to all objects and keys.
+                apiserver::disclose_changes(&mut status, |_change| true);
+                Some(status)
+            })
         })
     }
 

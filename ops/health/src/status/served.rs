@@ -6,8 +6,10 @@
 mod availability;
 mod budget;
 mod certificates;
+mod changes;
 mod claims;
 mod definitions;
+mod deleted_data;
 mod dns;
 mod extensions;
 mod gateways;
@@ -17,12 +19,16 @@ mod listing;
 mod memory;
 mod nodes;
 mod outcome;
+mod past;
 mod pods;
 mod pressure;
+mod pulls;
 mod reach;
+mod requests;
 mod runtimes;
 mod services;
 mod sources;
+mod symptoms;
 mod volumes;
 mod workloads;
 
@@ -69,7 +75,7 @@ pub(super) const SEVERAL_CHECKS: &str = "check/objects";
 const NODES: &str = "nodes";
 const RUNNING_PODS: &str = "running-pods";
 
-const CHECKS: [(&str, ObjectCheck); 17] = [
+const CHECKS: [(&str, ObjectCheck); 19] = [
     (NODES, |sources| nodes::check(sources).boxed()),
     ("leases", |sources| nodes::check_leases(sources).boxed()),
     ("pending-pods", |sources| pods::check_pending(sources).boxed()),
@@ -78,6 +84,8 @@ const CHECKS: [(&str, ObjectCheck); 17] = [
     ("availability", |sources| availability::check(sources).boxed()),
     ("volumes", |sources| volumes::check(sources).boxed()),
     ("claims", |sources| claims::check(sources).boxed()),
+    ("claim-requests", |sources| requests::check(sources).boxed()),
+    ("deleted-data", |sources| deleted_data::check(sources).boxed()),
     ("images", |sources| images::check(sources).boxed()),
     ("services", |sources| services::check(sources).boxed()),
     ("ingresses", |sources| ingresses::check(sources).boxed()),
@@ -124,6 +132,8 @@ pub struct WorkerSummary {
     pending_pods: Vec<UnhealthyObject>,
     /// The pods with a container that keeps failing; `None` if they were not listed in time.
     failing_pods: Option<Vec<UnhealthyObject>>,
+    /// The workloads without a ready pod. The reason is their kind.
+    unready_workloads: Vec<UnhealthyObject>,
 }
 
 /// The run of a check that has not ended, and the last one that has succeeded.
@@ -313,6 +323,7 @@ fn merged(
         unready_nodes,
         pending_pods,
         failing_pods,
+        unready_workloads,
         volume_backups,
     } = all;
 
@@ -324,6 +335,7 @@ fn merged(
         unready_nodes,
         pending_pods,
         failing_pods,
+        unready_workloads,
     });
 
     inspection.findings = capped(findings);

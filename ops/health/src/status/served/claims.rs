@@ -16,6 +16,7 @@ pub(super) const VOLUMES: ResourceType =
 
 const CLASSES: ResourceType = ResourceType::cluster("storage.k8s.io", "v1", "storageclasses", "StorageClass");
 const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
+const K3S_CLASS: &str = "local-path";
 const OLD_CLASS: &str = "volume.beta.kubernetes.io/storage-class";
 
 pub(super) async fn check(sources: &CheckSources) -> Result<CheckOutput, CheckError> {
@@ -23,7 +24,7 @@ pub(super) async fn check(sources: &CheckSources) -> Result<CheckOutput, CheckEr
         (claim.status["phase"] != "Bound" && !claim.metadata.deleting()).then_some(claim)
     };
 
-    let claims = sources.list(&CLAIMS, "", "", unbound).await?;
+    let claims = sources.list_rare(&CLAIMS, "", unbound).await?;
 
     if claims.is_empty() {
         return Ok(CheckOutput::default());
@@ -68,26 +69,39 @@ pub(super) async fn check(sources: &CheckSources) -> Result<CheckOutput, CheckEr
         let warning = sources.warning(&metadata.uid, &[]).await.filter(|_| !is_certain);
         let why = warning.map_or(why.clone(), |warning| format!("{why}: {}", warning.message));
 
+        let fix = match class_name(claim) {
+            K3S_CLASS if is_certain => {
+                "add the classes of k3s: kontiki config set k3s-classes=true".to_owned()
+            }
+            _ => about.describe(),
+        };
+
         findings.push(about.finding(
             FindingName::ClaimPending,
             format!("is pending: {}", quoted(&why)),
-            about.describe(),
+            fix,
         ));
     }
 
     Ok(CheckOutput::of(findings))
 }
 
+fn class_name(UntypedObject { metadata, spec, .. }: &UntypedObject) -> &str {
+    metadata
+        .annotations
+        .get(OLD_CLASS)
+        .map_or(text(&spec["storageClassName"]), String::as_str)
+}
+
 /// Why a claim is pending, and whether waiting cannot help. `None` if it only waits for its first pod.
-fn cause(UntypedObject { metadata, spec, .. }: &UntypedObject, classes: &[Value]) -> Option<(String, bool)> {
+fn cause(claim: &UntypedObject, classes: &[Value]) -> Option<(String, bool)> {
+    let UntypedObject { metadata, spec, .. } = claim;
+
     if let Some(volume) = spec["volumeName"].as_str().filter(|name| !name.is_empty()) {
         return Some((format!("it cannot be bound to the volume {volume}"), false));
     }
 
-    let name = metadata
-        .annotations
-        .get(OLD_CLASS)
-        .map_or(text(&spec["storageClassName"]), String::as_str);
+    let name = class_name(claim);
 
     if name.is_empty() {
         return Some(("it has no StorageClass, and no volume fits".to_owned(), false));

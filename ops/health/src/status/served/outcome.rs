@@ -31,6 +31,7 @@ pub(super) struct CheckOutput {
     pub(super) unready_nodes: Vec<UnhealthyObject>,
     pub(super) pending_pods: Vec<UnhealthyObject>,
     pub(super) failing_pods: Vec<UnhealthyObject>,
+    pub(super) unready_workloads: Vec<UnhealthyObject>,
     pub(super) volume_backups: Option<VolumeBackupCoverage>,
 }
 
@@ -46,7 +47,7 @@ pub struct VolumeBackupCoverage {
     pub(super) hook_failed: usize,
 }
 
-/// A node that is not Ready, or a pod that is pending or keeps failing.
+/// A node that is not Ready, a pod that is pending or keeps failing, or a workload without a ready pod.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct UnhealthyObject {
     #[serde(default, skip_serializing_if = "String::is_empty")]
@@ -76,6 +77,7 @@ impl CheckOutput {
         self.unready_nodes.extend(other.unready_nodes);
         self.pending_pods.extend(other.pending_pods);
         self.failing_pods.extend(other.failing_pods);
+        self.unready_workloads.extend(other.unready_workloads);
         self.volume_backups = self.volume_backups.take().or(other.volume_backups);
     }
 }

@@ -8,11 +8,14 @@ use jiff::{SignedDuration, Timestamp};
 use json_tree::Value;
 use netproxy::views::{UntypedObject, items, text};
 use serde::Deserialize;
+use values::command_line;
 
 use super::claims::VOLUMES;
 use super::outcome::{CheckOutput, FindingObject, GRACE, SHORT_GRACE, UnhealthyObject, quoted, word};
 use super::pressure::PodConstraints;
+use super::pulls::{OF_PULLS, failed_pull};
 use super::sources::{CheckError, CheckSources, WarningEvent, condition, has_lasted, is_ready, said, time};
+use super::symptoms::{CREATING, STARTING, Symptom, containers};
 use crate::status::catalog::FindingName;
 use crate::status::finding::HealthFinding;
 
@@ -23,20 +26,9 @@ const ATTACHMENTS: ResourceType =
 
 /// Late attachments for one status. Each takes a request, and the pods of further ones are reported without this cause.
 const LATE_ATTACHMENTS_MAX: usize = 200;
-const CREATING: &str = "ContainerCreating";
 
 const ATTACH_FIX: &str =
     "start the controller of its driver, or stop the other user of the volume: kubectl get volumeattachments";
-
-/// The reasons of a container that only waits for its turn.
-const STARTING: [&str; 3] = ["", CREATING, "PodInitializing"];
-
-const OF_PULLS: [&str; 4] = [
-    "ErrImagePull",
-    "ImagePullBackOff",
-    "InvalidImageName",
-    "ErrImageNeverPull",
-];
 
 /// The first attempts to mount a volume fail while it is being attached.
 const VOLUME_GRACE: SignedDuration = SignedDuration::from_secs(20);
@@ -81,9 +73,14 @@ struct PendingCause {
     grace: SignedDuration,
 }
 
-/// A pod of a workload that is down.
-pub(super) struct UnreadyPod {
+/// A pod of a workload that is down or stalled.
+pub(super) struct WorkloadPod {
     pub(super) metadata: ObjectMetadata,
+    pub(super) is_ready: bool,
+    /// When it was created, or its readiness last changed.
+    pub(super) changed: Option<Timestamp>,
+    pub(super) symptom: Symptom,
+    pub(super) claims: Vec<String>,
     /// Names the pod, its node and the reason.
     pub(super) why: String,
     pub(super) fix: String,
@@ -166,58 +163,65 @@ pub(super) async fn check_pending(sources: &CheckSources) -> Result<CheckOutput,
 }
 
 /// The pods of a namespace that have not ended, each with the reason why it would not be ready.
-pub(super) async fn reasons(sources: &CheckSources, namespace: &str) -> Result<Vec<UnreadyPod>, CheckError> {
-    let nodes = sources.nodes().await?;
-    let mut all = Vec::new();
-
-    let away: BTreeSet<_> = nodes
+pub(super) async fn reasons(sources: &CheckSources, namespace: &str) -> Result<Vec<WorkloadPod>, CheckError> {
+    let away: BTreeSet<_> = sources
+        .nodes()
+        .await?
         .iter()
         .filter(|node| !is_ready(node))
         .map(|node| &node.metadata.name)
         .collect();
 
-    for pod in sources
-        .list(
-            &PODS,
-            namespace,
-            "status.phase!=Succeeded,status.phase!=Failed",
-            Some::<Pod>,
-        )
-        .await?
-    {
+    let fields = "status.phase!=Succeeded,status.phase!=Failed";
+    let mut all = Vec::new();
+
+    for pod in sources.list(&PODS, namespace, fields, Some::<Pod>).await? {
+        let has_lost_node = away.contains(&pod.spec.node_name);
+
+        let warning = match condition(&pod.status, "Ready")["status"] == "True" {
+            true => None,
+            false => sources.warning(&pod.metadata.uid, &[]).await,
+        };
+
+        all.push(WorkloadPod::new(pod, warning, has_lost_node));
+    }
+
+    Ok(all)
+}
+
+impl WorkloadPod {
+    fn new(pod: Pod, warning: Option<&WarningEvent>, has_lost_node: bool) -> Self {
         let node = &pod.spec.node_name;
+        let ready = condition(&pod.status, "Ready");
         let describe = FindingObject::new("pod", &pod.metadata).describe();
-        let has_lost_node = away.contains(node);
 
         let (reason, fix) = match failure(&pod.status) {
             _ if has_lost_node => (
                 "its node is not Ready".to_owned(),
-                format!("kubectl describe node {}", word(node)),
+                command_line!("kubectl describe node {}", word(node)).into(),
             ),
             Some(failure) => (failure.reason.clone(), of_failure(&pod, &failure).fix),
             None if pod.status["phase"] == "Pending" => {
                 let PendingCause { reason, fix, .. } = match node.is_empty() {
                     true => unscheduled(&pod),
-                    false => on_node(&pod, sources.warning(&pod.metadata.uid, &[]).await),
+                    false => on_node(&pod, warning),
                 };
 
                 (reason, fix)
             }
-            None => (
-                said(condition(&pod.status, "Ready"))
-                    .unwrap_or("it is not ready")
-                    .to_owned(),
-                describe,
-            ),
+            None => {
+                let of_probe = warning.filter(|warning| warning.reason == "Unhealthy");
+                let reason = of_probe.map(|warning| &*warning.message).or(said(ready));
+
+                (reason.unwrap_or("it is not ready").to_owned(), describe)
+            }
         };
 
-        let place = if node.is_empty() {
-            String::new()
-        } else {
-            format!(" on {node}")
+        let why = match containers(&pod.status).find_map(failed_pull) {
+            Some(cause) if !has_lost_node => quoted(&cause),
+            _ if node.is_empty() => format!("pod {}: {}", pod.metadata.name, quoted(&reason)),
+            _ => format!("pod {} on {node}: {}", pod.metadata.name, quoted(&reason)),
         };
-
-        let why = format!("pod {}{place}: {}", pod.metadata.name, quoted(&reason));
 
         let placement =
             (node.is_empty() && UnschedulableReason::Taints.is_in(&reason)).then(|| PodConstraints {
@@ -225,17 +229,19 @@ pub(super) async fn reasons(sources: &CheckSources, namespace: &str) -> Result<V
                 claims: claims(&pod).collect(),
             });
 
-        all.push(UnreadyPod {
+        Self {
             needs: needs(&pod).collect(),
+            claims: claims(&pod).map(|claim| claim.name).collect(),
+            symptom: Symptom::of_pod(&pod.status, warning),
+            is_ready: ready["status"] == "True",
+            changed: time(&ready["lastTransitionTime"]).max(pod.metadata.creation_timestamp),
             metadata: pod.metadata,
             why,
             fix,
             has_lost_node,
             placement,
-        });
+        }
     }
-
-    Ok(all)
 }
 
 /// The subjects of its node and its claims.
@@ -329,7 +335,7 @@ pub(super) async fn check_running(sources: &CheckSources) -> Result<CheckOutput,
     let mut outcome = CheckOutput::default();
 
     for failing in sources
-        .list(&PODS, "", "status.phase=Running", |pod: Pod| failing(&pod))
+        .list_rare(&PODS, "status.phase=Running", |pod: Pod| failing(&pod))
         .await?
     {
         outcome.append(failing);
@@ -360,25 +366,21 @@ fn of_failure(
 
     let (name, fix) = match *state {
         "CrashLoopBackOff" => {
-            let pod = word(&pod.metadata.name);
-            let container = word(container);
+            let ObjectMetadata { namespace, name, .. } = &pod.metadata;
+            let logs = command_line!(
+                "kubectl -n {} logs {} -c {}",
+                namespace,
+                word(name),
+                word(container)
+            );
 
-            (
-                FindingName::PodCrashLooping,
-                format!("{} logs {pod} -c {container}", about.kubectl_alone()),
-            )
+            (FindingName::PodCrashLooping, logs.into())
         }
         state if OF_PULLS.contains(&state) => (FindingName::PodImagePullFailing, about.describe()),
         _ => (FindingName::PodNotStarting, about.describe()),
     };
 
     about.finding(name, format!("keeps failing: {}", quoted(reason)), fix)
-}
-
-fn containers(status: &Value) -> impl Iterator<Item = &Value> {
-    items(&status["initContainerStatuses"])
-        .iter()
-        .chain(items(&status["containerStatuses"]))
 }
 
 /// Why a container of a pod keeps failing. Between two starts it is either waiting or terminated. A pending pod whose
@@ -475,12 +477,15 @@ fn unscheduled(pod: &Pod) -> PendingCause {
 
     let fix = match claim {
         Some(claim) if has(UnschedulableReason::VolumeAffinity) => format!(
-            "bring back or uncordon the node of its volume; a built-in one can move: kontiki volume move -n {} {}",
-            word(&pod.metadata.namespace),
-            word(claim)
+            "bring back or uncordon the node of its volume; a built-in one can move: {}",
+            command_line!(
+                "kontiki volume move -n {} {}",
+                pod.metadata.namespace,
+                word(claim)
+            )
         ),
         Some(_) if has(UnschedulableReason::Claim) => {
-            format!("{} describe pvc", about.kubectl_alone())
+            command_line!("kubectl -n {} describe pvc", pod.metadata.namespace).into()
         }
         _ if has(UnschedulableReason::Labels) => "kubectl get nodes --show-labels".to_owned(),
         _ if has(UnschedulableReason::Resources) || has(UnschedulableReason::Taints) => {
@@ -514,22 +519,17 @@ fn on_node(pod: &Pod, warning: Option<&WarningEvent>) -> PendingCause {
         grace,
     };
 
-    let mut states = containers(&pod.status).map(|container| &container["state"]["waiting"]);
+    let is_stuck = |container: &&Value| !STARTING.contains(&text(&container["state"]["waiting"]["reason"]));
 
-    if let Some(waiting) = states.find(|waiting| !STARTING.contains(&text(&waiting["reason"]))) {
-        let reason = text(&waiting["reason"]);
+    if let Some(container) = containers(&pod.status).find(is_stuck) {
+        let waiting = &container["state"]["waiting"];
 
-        let name = if OF_PULLS.contains(&reason) {
-            FindingName::PodImagePullFailing
-        } else {
-            FindingName::PodNotStarting
+        let (name, why) = match failed_pull(container) {
+            Some(why) => (FindingName::PodImagePullFailing, why),
+            None => (FindingName::PodNotStarting, text(&waiting["message"]).to_owned()),
         };
 
-        return cause(
-            name,
-            format!("{reason}: {}", text(&waiting["message"])),
-            SHORT_GRACE,
-        );
+        return cause(name, format!("{}: {why}", text(&waiting["reason"])), SHORT_GRACE);
     }
 
     if let Some(running) = containers(&pod.status).find(|container| container["state"]["running"].is_object())

@@ -1,0 +1,358 @@
+//! Finds the changes that came before the failure of a workload: its own, and those of the objects that its pods use.
+//!
+//! The change that fits the symptom best comes first. One with which pods have started and worked comes after the others, and
+//! one that has been undone is left out.
+//!
+//! | Module | Responsibility |
+//! |---|---|
+//! | `uses` | which objects the pods use |
+//! | `edits`, `fields` | what has changed in one object |
+//! | `fit` | how well that fits the symptom |
+//! | `undo` | the wording, and the command |
+
+mod edits;
+mod fields;
+mod fit;
+mod undo;
+mod uses;
+
+use std::cmp::Reverse;
+use std::io;
+use std::ops::ControlFlow;
+
+use jiff::{SignedDuration, Timestamp};
+use json_tree::Value;
+use raft_store::{ChangeKind, Key, Revision};
+
+use super::past::{BudgetedHistory, time_of};
+use super::symptoms::Symptom;
+use crate::status::finding::PrecedingChange;
+use edits::{EditLog, FailureTimes, JudgedEdit};
+pub(super) use fit::Fit;
+use fit::ObjectRole;
+use uses::{UseSearch, UsedObjects};
+
+/// The changes that a finding names.
+const NAMED_MAX: usize = 3;
+/// How long before a failure every change counts, and how long one with which no pod has started yet.
+const SHORTLY: SignedDuration = SignedDuration::from_mins(15);
+const DORMANT_MAX: SignedDuration = SignedDuration::from_hours(24);
+/// A pod that crashes can be ready for a shorter time after each start.
+pub(super) const STABLE: SignedDuration = SignedDuration::from_secs(30);
+
+/// A workload that is down or stalled.
+pub(super) struct WorkloadFailure {
+    pub(super) key: Key,
+    pub(super) symptom: Symptom,
+    /// Since when it has had no ready pod; `None` if only its rollout fails.
+    pub(super) down_since: Option<Timestamp>,
+    /// When its newest pod began to fail. A later change did not come before that.
+    pub(super) observed: Timestamp,
+    /// The claims of that pod.
+    pub(super) claims: Vec<String>,
+}
+
+#[derive(Default)]
+pub(super) struct FoundChanges {
+    /// The best fit first.
+    pub(super) changes: Vec<PrecedingChange>,
+    /// Set if the first one is worth undoing.
+    pub(super) suspect: Option<SuspectedChange>,
+    /// When a suspicious change was last undone.
+    pub(super) repaired: Option<Timestamp>,
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct SuspectedChange {
+    pub(super) fit: Fit,
+    pub(super) effect: ChangeEffect,
+    /// Whether the field has got another value since.
+    pub(super) is_overwritten: bool,
+}
+
+/// How an undo reaches the pods.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum ChangeEffect {
+    /// It changes the template.
+    Rollout,
+    /// A pod notices it when it starts.
+    AtStart,
+    /// It changes the network of running pods.
+    AtOnce,
+    /// Only a push can undo the change.
+    Push,
+}
+
+/// Finds the last time in which all pods of a workload worked, from its versions, the newest first.
+#[derive(Default)]
+struct WorkingPeriod {
+    /// The revision and the time with which it began. `None` while the next version belongs to it too.
+    start: Option<(Revision, Timestamp)>,
+    end: Option<Timestamp>,
+    /// Whether it has lasted, or was ended by a new template. Otherwise the search continues with an earlier one.
+    is_proven: bool,
+}
+
+struct ChangeSearch<'a> {
+    failure: &'a WorkloadFailure,
+    times: FailureTimes,
+    best: Vec<JudgedEdit>,
+    repaired: Option<Timestamp>,
+}
+
+pub(super) fn find(history: &mut BudgetedHistory, failure: &WorkloadFailure) -> FoundChanges {
+    let mut search = ChangeSearch {
+        failure,
+        times: FailureTimes {
+            onset: failure.down_since.unwrap_or(failure.observed),
+            proven: Revision::ZERO,
+        },
+        best: Vec::new(),
+        repaired: None,
+    };
+
+    if let Err(error) = search.run(history) {
+        tracing::debug!(workload = %failure.key, %error, "the search for changes is incomplete");
+    }
+
+    search.result(history)
+}
+
+impl ChangeSearch<'_> {
+    fn run(&mut self, history: &mut BudgetedHistory) -> io::Result<()> {
+        let WorkloadFailure { key, symptom, .. } = self.failure;
+
+        let Some(created) = history.now().entry(key).map(|entry| entry.created) else {
+            return Ok(());
+        };
+
+        let workload = history.present(key)?;
+        let period = self.read_workload(history, workload.clone())?;
+        let horizon = history
+            .revision_at(period.horizon(self.times.onset))?
+            .max(created);
+
+        let uses = UseSearch {
+            namespace: &key.namespace,
+            template: &workload["spec"]["template"],
+            symptom,
+            horizon,
+            working: period.start.map_or(horizon, |(start, _)| start.max(horizon)),
+        };
+
+        let named = uses.named(&self.failure.claims);
+        self.read_objects(history, &uses, &named)?;
+
+        let of_admission = uses.of_admission(history.now());
+        self.read_objects(history, &uses, &of_admission)?;
+
+        let of_network = uses.of_network(history, &named)?;
+        self.read_objects(history, &uses, &of_network)?;
+
+        let of_images = uses.of_images(history)?;
+        self.read_objects(history, &uses, &of_images)
+    }
+
+    fn read_workload(&mut self, history: &mut BudgetedHistory, workload: Value) -> io::Result<WorkingPeriod> {
+        let key = &self.failure.key;
+        let mut log = EditLog::new(ObjectRole::Workload, &key.resource, &key.name, workload);
+        let mut period = WorkingPeriod::default();
+        let onset = self.times.onset;
+
+        let walked = history.versions(key, &mut |record, older| {
+            let time = time_of(record);
+
+            if record.kind != ChangeKind::Updated || time < period.horizon(onset) {
+                return ControlFlow::Break(());
+            }
+
+            period.visit(
+                (record.revision, time),
+                is_whole(&older),
+                log.changes_template(&older),
+            );
+            log.visit(record, older)
+        });
+
+        if let Some(end) = period.end.filter(|_| period.is_proven || period.start.is_none()) {
+            self.times.onset = self.failure.down_since.map_or(end, |since| since.max(end));
+        }
+
+        if let (Some((start, _)), true) = (period.start, period.is_proven) {
+            self.times.proven = start;
+        }
+
+        self.add(&log);
+        walked.map(|()| period)
+    }
+
+    fn read_objects(
+        &mut self,
+        history: &mut BudgetedHistory,
+        uses: &UseSearch<'_>,
+        used: &UsedObjects,
+    ) -> io::Result<()> {
+        for (key, role) in used {
+            if !uses.has_changed(history.now(), key) {
+                continue;
+            }
+
+            let mut log = EditLog::new(role.clone(), &key.resource, &key.name, history.present(key)?);
+
+            let walked = history.versions(key, &mut |record, older| {
+                if record.revision <= uses.horizon {
+                    return ControlFlow::Break(());
+                }
+
+                log.visit(record, older)
+            });
+
+            self.add(&log);
+            walked?;
+        }
+
+        Ok(())
+    }
+
+    /// Keeps the best edits so far.
+    fn add(&mut self, log: &EditLog) {
+        let times = self.times;
+        let observed = self.failure.observed;
+        let (judged, repaired) = log.judge(&self.failure.symptom, times);
+
+        let came_before = |one: &JudgedEdit| one.fit == Fit::Named || time_of(&one.edit.record) <= observed;
+        self.best.extend(judged.into_iter().filter(came_before));
+        self.repaired = self.repaired.max(repaired);
+
+        self.best.sort_by_key(|JudgedEdit { edit, fit, .. }| {
+            let is_unproven = edit.record.revision > times.proven;
+            let is_early = time_of(&edit.record) <= times.onset;
+
+            Reverse((
+                *fit > Fit::Weak,
+                is_unproven,
+                *fit,
+                is_early,
+                edit.record.revision,
+            ))
+        });
+
+        self.best.truncate(NAMED_MAX);
+    }
+
+    fn result(self, history: &BudgetedHistory) -> FoundChanges {
+        let is_suspect = |first: &&JudgedEdit| {
+            first.fit == Fit::Named
+                || (first.fit > Fit::Weak && first.edit.record.revision > self.times.proven)
+        };
+
+        let suspect = self.best.first().filter(is_suspect).map(|first| SuspectedChange {
+            fit: first.fit,
+            is_overwritten: first.edit.is_overwritten,
+            effect: match first.role {
+                ObjectRole::Workload => ChangeEffect::Rollout,
+                ObjectRole::Image => ChangeEffect::Push,
+                ObjectRole::CalledService | ObjectRole::Inbound | ObjectRole::Outbound => {
+                    ChangeEffect::AtOnce
+                }
+                _ => ChangeEffect::AtStart,
+            },
+        });
+
+        let describe = |judged: &JudgedEdit| {
+            let before = history.before(&judged.edit.first).ok()?;
+            Some(undo::described(
+                judged,
+                &self.failure.key.namespace,
+                before,
+                history.now(),
+            ))
+        };
+
+        FoundChanges {
+            changes: self.best.iter().map_while(describe).collect(),
+            suspect,
+            repaired: self.repaired,
+        }
+    }
+}
+
+impl WorkingPeriod {
+    /// Takes a change, and whether all pods were ready and up to date before it.
+    fn visit(&mut self, (revision, time): (Revision, Timestamp), was_whole: bool, changes_template: bool) {
+        let is_inside = self.end.is_some() && self.start.is_none();
+
+        match (is_inside, was_whole) {
+            (true, true) => self.is_proven |= changes_template,
+            (true, false) => {
+                self.start = Some((revision, time));
+                self.is_proven |= self.end.is_some_and(|end| end.duration_since(time) >= STABLE);
+            }
+            (false, true) if !self.is_proven => {
+                *self = Self {
+                    start: None,
+                    end: Some(time),
+                    is_proven: changes_template,
+                };
+            }
+            (false, _) => {}
+        }
+    }
+
+    /// The time before which no change counts.
+    fn horizon(&self, onset: Timestamp) -> Timestamp {
+        let earliest = onset - DORMANT_MAX;
+
+        match (self.start, self.end) {
+            (Some((_, start)), Some(end)) if self.is_proven => start.min(end - SHORTLY).max(earliest),
+            _ => earliest,
+        }
+    }
+}
+
+/// Whether all pods of a version of a workload are ready and have its template.
+fn is_whole(workload: &Value) -> bool {
+    let status = &workload["status"];
+
+    let (wanted, counts) = match workload["spec"]["replicas"].as_u64() {
+        Some(replicas) => (replicas, ["replicas", "updatedReplicas", "readyReplicas"]),
+        None => (
+            status["desiredNumberScheduled"].as_u64().unwrap_or(0),
+            ["currentNumberScheduled", "updatedNumberScheduled", "numberReady"],
+        ),
+    };
+
+    wanted > 0 && counts.iter().all(|count| status[*count].as_u64() == Some(wanted))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_short_time_with_ready_pods_proves_nothing_unless_a_new_template_ends_it() {
+        // The second of each change, the oldest first, and what it does.
+        for (changes, expected) in [
+            ("10 up, 100 down", Some((10, 100))),
+            ("10 up, 15 down", None),
+            ("10 up, 15 edit, 16 down", Some((10, 16))),
+            (
+                "10 up, 100 down, 105 up, 107 down, 130 up, 131 down",
+                Some((10, 100)),
+            ),
+        ] {
+            let mut period = WorkingPeriod::default();
+
+            for change in changes.rsplit(", ") {
+                let (second, verb) = change.split_once(' ').unwrap();
+                let time = Timestamp::constant(second.parse().unwrap(), 0);
+                period.visit((Revision::ZERO, time), verb != "up", verb == "edit");
+            }
+
+            let proven = period.start.zip(period.end).filter(|_| period.is_proven);
+            let seconds = proven.map(|((_, start), end)| (start.as_second(), end.as_second()));
+
+            assert_eq!(seconds, expected, "{changes}");
+        }
+    }
+}
