@@ -140,7 +140,7 @@ enum CliVerb {
         #[command(subcommand)]
         verb: export::ExportVerb,
     },
-    /// Create kubeconfigs for other users.
+    /// Create kubeconfigs for other users, and print that of a container.
     Kubeconfig {
         #[command(subcommand)]
         verb: kubeconfig::KubeconfigVerb,

@@ -12,8 +12,8 @@ use kontiki_cluster::config::files::HostSettings;
 use kontiki_cluster::node::AGENT_PORT;
 use kontiki_cluster::worker::{JoinTarget, TunnelMode, has_joined};
 use kontiki_host::data_disk::DataDisk;
-use kontiki_host::own_runtime;
 use kontiki_host::role::ServiceRole;
+use kontiki_host::{node_image, own_runtime};
 use netproxy::ProxyMode;
 
 use super::node::{NodeFlags, node_name};
@@ -85,6 +85,7 @@ impl AgentArgs {
             None => None,
         };
 
+        node_image::prepare()?;
         let inputs = self.files.inputs();
 
         if self.kubelet.kubeconfig.is_none() {

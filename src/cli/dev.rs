@@ -6,7 +6,6 @@ mod etcd;
 mod exact;
 mod from;
 mod gates;
-mod kubeconfig;
 mod run;
 mod states;
 
@@ -94,7 +93,7 @@ enum DevVerb {
     /// List the saved states.
     States(ApiFlags),
     /// Wait until a running `kontiki dev` is ready, and print its kubeconfig.
-    Kubeconfig(kubeconfig::KubeconfigArgs),
+    Kubeconfig(super::kubeconfig::KubeconfigPrintArgs),
 }
 
 impl DevArgs {

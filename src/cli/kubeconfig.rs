@@ -2,6 +2,8 @@
 //!
 //! It uses only the API, so the caller can grant no more than RBAC allows, and the private key does not leave this process.
 
+mod print;
+
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -21,6 +23,8 @@ use values::command_line;
 
 use super::api::ApiFlags;
 
+pub(super) use print::KubeconfigPrintArgs;
+
 const RBAC: &str = "rbac.authorization.k8s.io";
 /// The group of all users that this command creates. No role is bound to it.
 const GROUP: &str = "kontiki:users";
@@ -33,6 +37,8 @@ const SIGNED_MAX: Duration = Duration::from_secs(30);
 pub(super) enum KubeconfigVerb {
     /// Give a user a role, and print a kubeconfig with a new certificate.
     Create(KubeconfigCreateArgs),
+    /// Wait until the server in this container is ready, and print its kubeconfig.
+    Print(KubeconfigPrintArgs),
 }
 
 #[derive(Debug, Args)]
@@ -105,8 +111,10 @@ fn url(text: &str) -> Result<String, &'static str> {
 
 impl KubeconfigVerb {
     pub(super) fn run(self) -> Result<(), Failure> {
-        let Self::Create(create) = self;
-        create.run()
+        match self {
+            Self::Create(create) => create.run(),
+            Self::Print(print) => print.print(),
+        }
     }
 }
 

@@ -14,8 +14,8 @@ use kontiki_cluster::config::files::HostSettings;
 use kontiki_cluster::host_watch::StartInputs;
 use kontiki_cluster::peers::{JoinClient, PeersConfig, has_joined};
 use kontiki_host::data_disk::DataDisk;
-use kontiki_host::own_runtime;
 use kontiki_host::role::ServiceRole;
+use kontiki_host::{node_image, own_runtime};
 use netproxy::{ProxyMode, VirtualIp};
 use values::command_line;
 
@@ -115,6 +115,10 @@ impl ServerArgs {
             return Err(Failure::new(FailureCode::Permission, "a worker node needs root")
                 .why("it creates mounts, cgroups and network rules")
                 .fix("run it with sudo, or without a worker node: --no-agent; for tests: kontiki dev"));
+        }
+
+        if !self.no_agent {
+            node_image::prepare()?;
         }
 
         let inputs = self.files.inputs();

@@ -3,7 +3,7 @@
 //! Upstream: `pkg/kubelet/network/dns`.
 
 use std::collections::BTreeSet;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use k8s_openapi::api::core::v1::Pod;
 use proto::cri::DnsConfig;
@@ -19,6 +19,8 @@ const SEARCH_LINE_MAX: usize = 2048;
 const SEARCH_MAX: usize = 253;
 /// Highest number of name servers; the C library ignores more.
 const SERVERS_MAX: usize = 3;
+/// Where Docker answers the queries of a container, but only in the network namespace of that container.
+const DOCKER_RESOLVER: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 11));
 
 /// The resolver configuration of a pod, and what users should know about it.
 #[derive(Debug, Default, PartialEq)]
@@ -60,7 +62,7 @@ pub fn dns(pod: &Pod, node: &ResolvConf, cluster_dns: &[IpAddr], cluster_domain:
             options: vec!["ndots:5".into()],
         },
         _ => DnsConfig {
-            servers: node.servers.iter().map(ToString::to_string).collect(),
+            servers: node_servers(pod, node, cluster_dns),
             searches: node.searches.clone(),
             options: node.options.clone(),
         },
@@ -88,6 +90,20 @@ pub fn dns(pod: &Pod, node: &ResolvConf, cluster_dns: &[IpAddr], cluster_domain:
 
     limit(&mut dns);
     dns
+}
+
+/// The nameservers of the node. A pod reaches Docker's resolver through the cluster DNS, which runs in the node's network.
+fn node_servers(pod: &Pod, node: &ResolvConf, cluster_dns: &[IpAddr]) -> Vec<String> {
+    let is_in_docker = node
+        .servers
+        .iter()
+        .any(|server| server.address == DOCKER_RESOLVER);
+
+    if is_in_docker && !spec::host_network(pod) && !cluster_dns.is_empty() {
+        cluster_dns.iter().map(IpAddr::to_string).collect()
+    } else {
+        node.servers.iter().map(ToString::to_string).collect()
+    }
 }
 
 fn cluster_searches(pod: &Pod, domain: &str) -> Vec<String> {
@@ -194,6 +210,18 @@ mod tests {
             json!({"containers": [], "dnsConfig": {"options": [{"name": "ndots", "value": "1"}]}}),
             "10.96.0.10 | ns.svc.cluster.local svc.cluster.local cluster.local corp.example | ndots:1",
         );
+    }
+
+    #[test]
+    fn only_the_network_of_the_node_reaches_the_resolver_of_docker() {
+        let servers = |is_host_network: bool| {
+            let spec = json!({"containers": [], "dnsPolicy": "Default", "hostNetwork": is_host_network});
+            let dns = of(spec, "nameserver 127.0.0.11\n", &[IpAddr::from([10, 96, 0, 10])]);
+            dns.config.servers
+        };
+
+        assert_eq!(servers(false), ["10.96.0.10"]);
+        assert_eq!(servers(true), ["127.0.0.11"]);
     }
 
     #[test]

@@ -7,6 +7,7 @@
 //! | `role`, `files` | what an installation runs, and its files |
 //! | `containerd`, `own_runtime` | the configuration of a containerd that Kontiki starts, and its service on an installed host |
 //! | `user_namespace` | what root may not do on a host that is a container |
+//! | `node_image` | prepares a container of the node image |
 //! | `cni_plugins` | copies the standard CNI plugins to where containerd finds them |
 //! | `check`, `connectivity`, `finding` | check a host, and the network of a cluster |
 //! | `data_disk` | waits at each start for the disk with the data directory |
@@ -22,6 +23,7 @@ pub mod data_disk;
 pub mod files;
 pub mod finding;
 pub mod install;
+pub mod node_image;
 pub mod own_runtime;
 pub mod packages;
 pub mod role;

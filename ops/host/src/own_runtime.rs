@@ -9,6 +9,7 @@ mod daemon;
 mod drop_ins;
 mod follow;
 mod review;
+mod service;
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -21,10 +22,11 @@ use nodeagent::{leftovers, selinux};
 
 use crate::containerd::{self, ContainerdConfig};
 use crate::files::UNIT as NODE_UNIT;
-use crate::{cni_plugins, user_namespace};
+use crate::{cni_plugins, node_image, user_namespace};
 
 pub(crate) use daemon::{PackageError, RuntimeDaemon, examine};
 pub(crate) use drop_ins::DropInError;
+pub(crate) use service::restart;
 
 pub(crate) const SERVICE: &str = "kontiki-containerd";
 pub(crate) const UNIT: &str = "/etc/systemd/system/kontiki-containerd.service";
@@ -34,7 +36,7 @@ pub(crate) const HOST_SOCKET: &str = "/run/containerd/containerd.sock";
 /// Not in the data directory, which users move, copy and replace while containers run.
 pub(crate) const DIR: &str = "/var/lib/kontiki-containerd";
 const CONFIG: &str = "/var/lib/kontiki-containerd/config.toml";
-const STATE: &str = "/run/kontiki-containerd";
+pub(crate) const STATE: &str = "/run/kontiki-containerd";
 const PROXY: &str = "/etc/kontiki/proxy.env";
 /// The variables that the node has passed on. They precede those of [`PROXY`].
 pub(crate) const OF_RUNTIME: &str = "/var/lib/kontiki-containerd/proxy.env";
@@ -98,8 +100,9 @@ impl RuntimeChoice {
     }
 }
 
+/// The node image has no unit. Its node runs containerd itself.
 pub(crate) fn is_installed() -> bool {
-    Path::new(UNIT).exists()
+    Path::new(UNIT).exists() || node_image::is_this_host()
 }
 
 /// Whether a node with this endpoint uses the service.

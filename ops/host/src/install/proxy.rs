@@ -5,7 +5,6 @@ use std::io::Write as _;
 use std::path::Path;
 
 use command::failure::{Failure, FailureCode, FailureContext};
-use command::shell;
 use kontiki_cluster::config::proxy::{self, PROXIES, variable};
 
 use crate::files::replace;
@@ -74,7 +73,7 @@ fn restart_with(exceptions: &str) -> Result<(), Failure> {
 
     replace(Path::new(OF_RUNTIME), durable::PRIVATE, &wanted).step(&format!("cannot write {OF_RUNTIME}"))?;
 
-    shell::run_parts(&["systemctl", "restart", own_runtime::SERVICE]).map(drop)
+    own_runtime::restart()
 }
 
 fn text(variable: impl Fn(&str) -> Option<String>) -> Result<Option<String>, Failure> {

@@ -18,7 +18,7 @@ use toml::Table;
 use super::daemon::{self, RuntimeDaemon};
 use super::drop_ins::DropInError;
 use super::review::{self, review};
-use super::{CONFIG, DIR, PROXY, SERVICE, SOCKET, STATE, UNIT, answering, has_containers, of_host, plugins};
+use super::{CONFIG, DIR, PROXY, SOCKET, STATE, UNIT, answering, has_containers, of_host, plugins, service};
 use crate::containerd::ContainerdConfig;
 use crate::files::replace;
 
@@ -140,7 +140,7 @@ impl RuntimeSetup<'_> {
         }
 
         if !Path::new(OUTDATED).exists() {
-            shell::run(&format!("systemctl start {SERVICE}"))?;
+            service::start()?;
             return Ok(None);
         }
 
@@ -151,7 +151,7 @@ impl RuntimeSetup<'_> {
             );
         }
 
-        shell::run(&format!("systemctl restart {SERVICE}"))?;
+        service::restart()?;
         std::fs::remove_file(OUTDATED).step(&format!("cannot remove {OUTDATED}"))?;
         Ok(None)
     }

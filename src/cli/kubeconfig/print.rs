@@ -1,4 +1,4 @@
-//! `kontiki dev kubeconfig`: prints the kubeconfig of a running `kontiki dev`, for clients outside of its container.
+//! `kontiki kubeconfig print` and `kontiki dev kubeconfig`: print the kubeconfig of a server for clients outside of its container.
 
 use std::time::{Duration, Instant};
 
@@ -13,9 +13,9 @@ use crate::cli::api::ApiFlags;
 const SERVER: &str = "    server: ";
 const POLL_PAUSE: Duration = Duration::from_millis(100);
 
-/// Flags of `kontiki dev kubeconfig`.
+/// Flags of both commands.
 #[derive(Debug, Args)]
-pub(super) struct KubeconfigArgs {
+pub(in crate::cli) struct KubeconfigPrintArgs {
     /// Address at which the clients reach the API, such as a published port; by default that in the kubeconfig.
     #[arg(long, value_name = "HOST:PORT", value_parser = url)]
     server: Option<String>,
@@ -26,12 +26,12 @@ pub(super) struct KubeconfigArgs {
     api: ApiFlags,
 }
 
-impl KubeconfigArgs {
-    pub(super) fn print(&self) -> Result<(), Failure> {
+impl KubeconfigPrintArgs {
+    pub(in crate::cli) fn print(&self) -> Result<(), Failure> {
         let [path] = &self.api.files()?[..] else {
             return Err(
                 Failure::new(FailureCode::Usage, "cannot tell which kubeconfig to print")
-                    .fix("name the file that `kontiki dev` writes with --kubeconfig FILE"),
+                    .fix("name the file that the server writes with --kubeconfig FILE"),
             );
         };
 
@@ -49,7 +49,7 @@ impl KubeconfigArgs {
                 FailureCode::Usage,
                 format!("cannot change the address in {}", path.display()),
             )
-            .why("it is not the file that `kontiki dev` has written")
+            .why("it is not the file that the server has written")
             .fix("name that file with --kubeconfig FILE"));
         };
 
@@ -74,7 +74,7 @@ impl KubeconfigArgs {
             if began.elapsed() >= self.timeout {
                 return Err(Failure::new(FailureCode::TimedOut, "the cluster is not ready")
                     .why(failure.summary())
-                    .fix("read the log of `kontiki dev`, or wait longer with --timeout"));
+                    .fix("read the log of the server, or wait longer with --timeout"));
             }
 
             tokio::time::sleep(POLL_PAUSE).await;
