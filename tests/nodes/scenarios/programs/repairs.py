@@ -95,7 +95,9 @@ def revert_stalled_rollout(page):
     page.sees("1 of 1 ready, rollout stalled")
     assert "1 of 1 ready, rollout stalled" in page.run(TEXTS, ".mark.bad")
 
-    page.click("link text", "web")
+    go(page, "overview")
+    page.sees("1 rollout has stalled", "image busybox:1.36 → busybox:mistyped", "Revert")
+    page.click("link text", "deployment/shop/web")
     view(page, "workload", "rollout stalled", "The rollout waits for the pod", "busybox:1.36 → busybox:mistyped")
     assert page.run(TEXTS, "#state .good") == []
 
