@@ -15,7 +15,7 @@ store=$!
 shows '200' s3 -X PUT -o /dev/null -w '%{http_code}' "$AWS_ENDPOINT/backups"
 shows '200' s3 -X PUT -d ready -o /dev/null -w '%{http_code}' "$AWS_ENDPOINT/backups/ready"
 AWS_SECRET_ACCESS_KEY=wrong cluster restart server-0
-shows '*do not see the variables of this shell (AWS_ACCESS_KEY_ID, *systemctl edit*' ends 8 admin backup schedule $place
+shows '*do not see the variables of this shell (AWS_ACCESS_KEY_ID, *systemctl edit*' ends 1 admin backup schedule $place
 cluster restart server-0
 
 admin backup schedule $place

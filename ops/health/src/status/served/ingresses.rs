@@ -113,6 +113,9 @@ async fn unserved(
     let is_enabled = classes.iter().any(|class| class.metadata.name == "kontiki");
 
     let fix = match (&foreign, is_enabled) {
+        (Some(_), true) if lacks_class_of_k3s(ingress, classes) => {
+            "add the classes of k3s: kontiki config set k3s-classes=true".to_owned()
+        }
         (Some(_), true) => format!(
             "install the controller of its class, or set spec.ingressClassName to kontiki: {}",
             about.kubectl("edit")
@@ -140,6 +143,17 @@ async fn unserved(
             fix,
         ),
     })
+}
+
+/// Whether an Ingress names the class `traefik`, and no such class exists.
+fn lacks_class_of_k3s(ingress: &UntypedObject, classes: &[UntypedObject]) -> bool {
+    const NAME: &str = "traefik";
+
+    let annotated = ingress.metadata.annotations.get("kubernetes.io/ingress.class");
+    let named = ingress.spec["ingressClassName"].as_str();
+
+    named.or(annotated.map(String::as_str)) == Some(NAME)
+        && classes.iter().all(|class| class.metadata.name != NAME)
 }
 
 fn has_address(ingress: &UntypedObject) -> bool {
