@@ -25,7 +25,7 @@ const CAUSES: [FindingName; 11] = [
 ];
 
 /// What can be explained, in the order in which users care. Any other finding needs attention also when the cause is gone.
-const SYMPTOMS: [FindingName; 17] = [
+const SYMPTOMS: [FindingName; 18] = [
     FindingName::WorkloadDown,
     FindingName::RolloutStalled,
     FindingName::WorkloadNotReady,
@@ -42,6 +42,7 @@ const SYMPTOMS: [FindingName; 17] = [
     FindingName::PodCrashLooping,
     FindingName::PodVolumeNotMounted,
     FindingName::PodNotStarting,
+    FindingName::PodCreationRefused,
     FindingName::ServiceWithoutEndpoints,
 ];
 

@@ -28,6 +28,8 @@ use workload::{KINDS, PodsByOwner, Workload};
 
 /// The workloads that one status examines.
 const WORKLOADS_MAX: usize = 250;
+/// The objects of a workload that are searched for its ReplicaSets.
+const OWNED_MAX: usize = 100;
 /// The Services of a namespace that are compared with each of them, and the labels of their selectors.
 const SERVICES_MAX: usize = 500;
 const SELECTOR_LABELS_MAX: usize = 16;
@@ -132,6 +134,18 @@ async fn linked(
             .explains
             .push(FindingObject::new("pod", &pod.metadata).subject());
     }
+
+    let replica_sets = sources
+        .view()
+        .await?
+        .by_owner(&workload.object.metadata.uid)
+        .take(OWNED_MAX)
+        .map(|entry| &entry.object.key)
+        .filter(|key| &*key.resource == "replicasets.apps" && &*key.namespace == workload.namespace());
+
+    finding
+        .explains
+        .extend(replica_sets.map(|key| format!("replicaset/{}/{}", key.namespace, key.name)));
 
     if let Some(placement) = unready.first().and_then(|pod| pod.placement.as_ref()) {
         finding.needs.extend(pressure::need(sources, placement).await?);

@@ -174,11 +174,15 @@ impl ChangeSearch<'_> {
             log.visit(record, older)
         });
 
-        if let Some(end) = period.end.filter(|_| period.is_proven || period.start.is_none()) {
+        if let Some(end) = period.end
+            && (period.is_proven || period.start.is_none())
+        {
             self.times.onset = self.failure.down_since.map_or(end, |since| since.max(end));
         }
 
-        if let (Some((start, _)), true) = (period.start, period.is_proven) {
+        if let Some((start, _)) = period.start
+            && period.is_proven
+        {
             self.times.proven = start;
         }
 
@@ -240,7 +244,12 @@ impl ChangeSearch<'_> {
         self.best.truncate(NAMED_MAX);
     }
 
-    fn result(self, history: &BudgetedHistory) -> FoundChanges {
+    fn result(mut self, history: &BudgetedHistory) -> FoundChanges {
+        // Changes that do not fit would only distract from one that does.
+        if self.best.first().is_some_and(|first| first.fit > Fit::Weak) {
+            self.best.retain(|judged| judged.fit > Fit::Weak);
+        }
+
         let is_suspect = |first: &&JudgedEdit| {
             first.fit == Fit::Named
                 || (first.fit > Fit::Weak && first.edit.record.revision > self.times.proven)
@@ -349,7 +358,7 @@ mod tests {
                 period.visit((Revision::ZERO, time), verb != "up", verb == "edit");
             }
 
-            let proven = period.start.zip(period.end).filter(|_| period.is_proven);
+            let proven = period.is_proven.then(|| period.start.zip(period.end)).flatten();
             let seconds = proven.map(|((_, start), end)| (start.as_second(), end.as_second()));
 
             assert_eq!(seconds, expected, "{changes}");

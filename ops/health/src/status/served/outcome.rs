@@ -8,6 +8,8 @@ use std::collections::BTreeMap;
 use controller_runtime::ObjectMetadata;
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
+use values::command_line;
+use values::shell::CommandLine;
 
 use crate::status::catalog::FindingName;
 use crate::status::finding::{FindingItem, HealthFinding, in_turns};
@@ -114,19 +116,15 @@ impl<'a> FindingObject<'a> {
 
     /// The command that applies a verb of kubectl to the object.
     pub(super) fn kubectl(self, verb: &str) -> String {
-        format!(
-            "{} {verb} {} {}",
-            self.kubectl_alone(),
-            self.kind,
-            word(&self.metadata.name)
-        )
+        let name = word(&self.metadata.name);
+        command_line!("{} {} {} {}", self.kubectl_alone(), verb, self.kind, name).into()
     }
 
     /// `kubectl` with the namespace of the object.
-    pub(super) fn kubectl_alone(self) -> String {
+    pub(super) fn kubectl_alone(self) -> CommandLine {
         match self.metadata.namespace.as_str() {
-            "" => "kubectl".to_owned(),
-            namespace => format!("kubectl -n {}", word(namespace)),
+            "" => command_line!("kubectl"),
+            namespace => command_line!("kubectl -n {}", word(namespace)),
         }
     }
 

@@ -71,9 +71,11 @@ impl FailingWorkload {
         let of_replicas = condition(&workload.object.status, "ReplicaFailure");
         let first = pods.first().filter(|pod| !pod.metadata.deleting());
 
-        let refusal = said(of_replicas)
-            .or(warning.filter(|_| lacks_pod).map(|warning| &*warning.message))
-            .filter(|_| first.is_none());
+        let refusal = match (first, said(of_replicas), warning) {
+            (None, Some(message), _) => Some(message),
+            (None, None, Some(warning)) if lacks_pod => Some(warning.message.as_str()),
+            _ => None,
+        };
 
         let (symptom, attempted) = match (first, refusal) {
             (Some(pod), _) => (pod.symptom.clone(), pod.metadata.creation_timestamp),
@@ -155,7 +157,11 @@ impl FailingWorkload {
 
         // What is left of advice whose first command has been run.
         let is_stale = found.repaired.is_some() && found.repaired >= self.attempted && self.is_failing(now);
-        let deletion = self.deletion().filter(|_| abandoned.is_some() || is_stale);
+        let deletion = if abandoned.is_some() || is_stale {
+            self.deletion()
+        } else {
+            None
+        };
 
         let is_settled = |suspect: &SuspectedChange| {
             let is_replaced = abandoned.is_some() && suspect.is_overwritten;
