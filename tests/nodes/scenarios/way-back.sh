@@ -169,6 +169,7 @@ once '*' backup create -q "$FOLDER/before-expiry"
 inside 'echo expired >/v/table'
 once '*shop/data is restored*undo: *' restore --volumes -n shop pvc/data --from "$FOLDER/before-expiry" --at latest
 read -ra undo < <(undo_command)
+has_data '@(morning|afternoon stopped)'
 inside 'echo night >/v/table'
 shows '' field node/server-0 '.metadata.annotations.kontiki\.local/kept-copies'
 PATIENCE=0 shows '*server-0 no longer reports that data*pvc/data --at 2*' ends 7 admin "${undo[@]}"
