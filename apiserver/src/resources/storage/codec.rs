@@ -221,14 +221,18 @@ impl StorageCodec {
 
     /// Why the object cannot be read as it was written, if that is so.
     pub fn damage(&self, entry: &Entry) -> Option<String> {
-        let is_known = |id: &str| self.keyring.as_ref().is_some_and(|keyring| keyring.contains(id));
-
-        match &entry.object.sealing {
-            Some(id) if !is_known(id) => Some(format!("its encryption key {id} is missing")),
-            _ => self
+        match self.missing_key(&entry.object) {
+            Some(id) => Some(format!("its encryption key {id} is missing")),
+            None => self
                 .is_too_deep(entry)
                 .then(|| format!("it has {}", TreeLimitError::Depth(OBJECT.depth))),
         }
+    }
+
+    /// The id of the key that has encrypted the object, if this server lacks it.
+    pub fn missing_key<'a>(&self, object: &'a StoredObject) -> Option<&'a str> {
+        let is_known = |id: &str| self.keyring.as_ref().is_some_and(|keyring| keyring.contains(id));
+        object.sealing.as_deref().filter(|id| !is_known(id))
     }
 
     /// A stored object as a webhook has converted it to the version of `kind`. Its `version` remains that in which it is
