@@ -55,6 +55,10 @@ pod large 'resources: {requests: {cpu: 999}}'
 pod reader 'volumeMounts: [{name: f, mountPath: /f}]' 'volumes: [{name: f, configMap: {name: files}}]'
 kubectl run absent --image absent:1 --image-pull-policy Never >/dev/null
 apply v1 PersistentVolumeClaim data 'spec: {storageClassName: fast, accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Mi}}}'
+# As in a cluster of an earlier version.
+"$KONTIKI" config set k3s-classes=false >/dev/null
+apply v1 PersistentVolumeClaim of-k3s 'spec: {storageClassName: local-path, accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Mi}}}'
+publish of-k3s '' --class traefik
 kubectl create namespace closed >/dev/null
 kubectl -n closed create quota none --hard pods=0 >/dev/null
 kubectl -n closed create job refused --image busybox:1.36 -- true >/dev/null
@@ -95,6 +99,8 @@ named PodGated pod/default/gated 'healthy*example.com/later*'
 named PodUnschedulable pod/default/large 'healthy*Insufficient cpu*'
 named PodImagePullFailing pod/default/absent 'healthy*ErrImageNeverPull*'
 named PodCreationRefused job/closed/refused 'healthy*exceeded quota*'
+named ClaimPending persistentvolumeclaim/default/of-k3s 'healthy*config set k3s-classes=true*'
+named IngressNotServed ingress/default/of-k3s 'healthy*config set k3s-classes=true*'
 named ClaimPending persistentvolumeclaim/default/data 'healthy*StorageClass fast does not exist*'
 named PodVolumeNotMounted pod/default/reader 'healthy*configmap "files" not found*'
 named PodWithoutScheduler pod/default/foreign 'healthy*scheduler other*'
@@ -113,7 +119,7 @@ on agent-0 rm $ROOT/filler
 remove -n kube-system configmap/load-balancer
 remove -n closed job/refused
 remove --wait=false service/empty validatingwebhookconfiguration/guard apiservice/v1.gone.example.com pod/{foreign,gated,large,absent} \
-    pvc/data ingress/{taken,ordered} crd/others.example.com ingressclass/other
+    pvc/{data,of-k3s} ingress/{taken,ordered,of-k3s} crd/others.example.com ingressclass/other
 for plural in things stuffs; do change crd/$plural.example.com '{conversion: {strategy: None, webhook: null}}'; done
 remove --wait=false pod/reader
 class own kontiki.local/ingress

@@ -210,16 +210,37 @@ async fn the_names_that_charts_expect_replace_no_object() -> Result<()> {
     )
     .await?;
 
+    // A new cluster creates a class of k3s when an object needs it. Until then, a chart can define its own.
+    let traefik = "/apis/networking.k8s.io/v1/ingressclasses/traefik";
+    let backend = json!({"service": {"name": "web", "port": {"number": 80}}});
+
+    let ingress = json!({"metadata": {"name": "web"}, "spec": {"ingressClassName": "traefik", "defaultBackend": backend}});
+
+    let ingresses = "/apis/networking.k8s.io/v1/namespaces/default/ingresses";
+    call(&admin, Method::POST, ingresses, Some(&ingress)).await?;
+    shows(traefik, "/spec/controller", "kontiki.local/ingress").await?;
     let own = json!({"metadata": {"name": "local-path"}, "provisioner": "other.example/path"});
     call(&admin, Method::POST, STORAGE, Some(&own)).await?;
-    site.shell("$0 config set k3s-classes=true --kubeconfig a.kubeconfig")?;
+    shows(&class, "/provisioner", "other.example/path").await?;
 
-    shows(
-        "/apis/networking.k8s.io/v1/ingressclasses/traefik",
-        "/spec/controller",
-        "kontiki.local/ingress",
-    )
-    .await?;
+    let claim = json!({"metadata": {"name": "data"}, "spec": {
+        "storageClassName": "local-path", "accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Mi"}},
+    }});
+
+    let claims = "/api/v1/namespaces/default/persistentvolumeclaims";
+    call(&admin, Method::POST, claims, Some(&claim)).await?;
+    call(&admin, Method::DELETE, &class, None).await?;
+    shows(&class, "/volumeBindingMode", "WaitForFirstConsumer").await?;
+    call(&admin, Method::DELETE, &format!("{claims}/data"), None).await?;
+    call(&admin, Method::DELETE, &format!("{ingresses}/web"), None).await?;
+    site.shell("$0 config set k3s-classes=false --kubeconfig a.kubeconfig")?;
+    call(&admin, Method::DELETE, traefik, None).await?;
+    call(&admin, Method::DELETE, &class, None).await?;
+
+    // With the value true, they exist without such objects.
+    call(&admin, Method::POST, STORAGE, Some(&own)).await?;
+    site.shell("$0 config set k3s-classes=true --kubeconfig a.kubeconfig")?;
+    shows(traefik, "/spec/controller", "kontiki.local/ingress").await?;
 
     first.stop()?;
     let mut second = site.start("a", 11, &[])?;
