@@ -2,7 +2,7 @@
 
 use std::ops::ControlFlow;
 
-use api_objects::images::PushedImageRecord;
+use api_objects::images::{PushedImage, PushedImageRecord};
 use jiff::Timestamp;
 use json_tree::{Value, json};
 use raft_store::history::HistoryRecord;
@@ -30,6 +30,8 @@ pub(super) struct ObjectEdit {
     pub(super) first: HistoryRecord,
     /// The Helm release that the object belonged to at that write.
     pub(super) release: Option<String>,
+    /// The user who has pushed an image. The server writes the record, so the history has only its name.
+    pub(super) pushed_by: Option<String>,
     /// The fields that still differ from their earlier values.
     pub(super) fields: Vec<FieldChange>,
     /// Whether later edits have set all these fields again.
@@ -73,7 +75,7 @@ impl EditLog {
         Self {
             role,
             resource: resource.to_owned(),
-            name: image_name(&present).unwrap_or_else(|| name.to_owned()),
+            name: image(&present).map_or_else(|| name.to_owned(), |image| image.name),
             newer: present.clone(),
             present,
             edits: Vec::new(),
@@ -92,8 +94,8 @@ impl EditLog {
         let contents = [self.content(older), self.content(&newer)];
         let begins_deletion = is_deleting(&newer) && !is_deleting(older);
 
-        if let Some(name) = image_name(older) {
-            self.name = name;
+        if let Some(image) = image(older) {
+            self.name = image.name;
         }
 
         match (record.kind, self.edits.last_mut()) {
@@ -124,6 +126,7 @@ impl EditLog {
                     record: record.clone(),
                     first: record.clone(),
                     release: release(&newer).or_else(|| release(older)),
+                    pushed_by: image(&newer).map(|image| image.pushed_by),
                     fields: Vec::new(),
                     is_overwritten: false,
                 };
@@ -242,11 +245,11 @@ fn is_deleting(object: &Value) -> bool {
     !object["metadata"]["deletionTimestamp"].is_null()
 }
 
-fn image_name(object: &Value) -> Option<String> {
+fn image(object: &Value) -> Option<PushedImage> {
     let is_of_system = object["metadata"]["namespace"] == "kube-system";
     let record = is_of_system.then(|| PushedImageRecord::of(object)).flatten();
 
-    record.map(|record| record.image.name)
+    record.map(|record| record.image)
 }
 
 /// A tenant writes these annotations, and must not get the release of another namespace rolled back.

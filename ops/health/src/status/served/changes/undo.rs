@@ -38,6 +38,11 @@ pub(super) fn described(
         _ => (record.key.resource.to_string(), &*record.key.namespace),
     };
 
+    let [user, client] = match judged.role {
+        ObjectRole::Image => [judged.edit.pushed_by.as_deref().unwrap_or_default(), ""],
+        _ => [&*origin.user, &*origin.client],
+    };
+
     PrecedingChange {
         what: what(judged, &resource),
         resource,
@@ -46,8 +51,8 @@ pub(super) fn described(
         revision: record.revision.0,
         before: before.0,
         time: time_of(record),
-        user: short(&origin.user),
-        client: short(&origin.client),
+        user: short(user),
+        client: short(client),
         change: verb(judged.edit.kind).to_owned(),
         undo: undo(judged, before, now).map(String::from),
         repair: None,
