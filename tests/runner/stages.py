@@ -402,6 +402,18 @@ MANUAL = Stage(
             ],
         ),
         Part(
+            'container',
+            shows='the node image in Docker: restarts, new addresses, and three servers with Compose',
+            steps=[
+                Needs(
+                    root('Docker needs root'),
+                    install('engines'),
+                    install('container'),
+                    run('sh tests/container/run $target/debug/kontiki'),
+                )
+            ],
+        ),
+        Part(
             'witness-page',
             shows='the page on two servers and a witness',
             steps=[manual_page('docs/operate/witness.md')],
@@ -625,6 +637,11 @@ VM = Stage(
             ],
         ),
         Part(
+            'vm-container',
+            shows='the node image in Docker on cgroup v2',
+            steps=[Needs(EMULATOR, install('engines'), install('image'), vm_run('container', profile='debug'))],
+        ),
+        Part(
             'nfs',
             shows='a shared volume whose server goes away; with PROJECTS also through csi-driver-nfs',
             steps=[Needs(EMULATOR, Needs(debian_for('NFS'), install('nfs'), vm_run('nfs', profile='debug')))],
@@ -653,6 +670,7 @@ VM = Stage(
     files=(
         'tests/vm/',
         'tests/proxy/',
+        'tests/container/',
         'packaging/',
         'netproxy/src/kernel',
         'netproxy/src/compile',
