@@ -262,7 +262,7 @@ const EDGES: [(&str, &[&str]); 46] = [
             "values",
         ],
     ),
-    ("ops/images", &["api-objects", "command", "json-tree", "values"]),
+    ("ops/images", &["api-objects", "command", "json-tree"]),
     (
         "ops/local",
         &[
