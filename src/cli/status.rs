@@ -10,6 +10,7 @@ use kontiki_cluster::peers::MemberList;
 use kontiki_health::status::{ClusterHealth, FindingName, HealthFinding, LOG, RECOVER, RENEW, RESTART, age};
 use netproxy::views::{items, text};
 use serde::Deserialize as _;
+use values::command_line;
 
 use super::member::{self, ConnectionFlags, OutputFormat};
 use super::table;
@@ -112,7 +113,7 @@ impl StatusArgs {
                 .strip_prefix("server/")
                 .unwrap_or_default();
 
-            let renew = format!("kontiki cert rotate{}", self.connection.flags());
+            let renew = command_line!("kontiki cert rotate{}", self.connection.flags()).to_string();
 
             for (of_host, of_machine) in [
                 (LOG, local.logs()),
