@@ -402,6 +402,19 @@ MANUAL = Stage(
             ],
         ),
         Part(
+            'bare-host',
+            shows='install.sh and a signed archive alone lead to the example application',
+            steps=[
+                Needs(
+                    root('an installation needs root'),
+                    install('node'),
+                    install('package'),
+                    install('archive'),
+                    run('tests/scripts/isolate root sh tests/server/packages/bare-host.sh $target/debug/kontiki'),
+                )
+            ],
+        ),
+        Part(
             'container',
             shows='the node image in Docker: restarts, new addresses, and three servers with Compose',
             steps=[
