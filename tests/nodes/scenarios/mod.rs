@@ -275,6 +275,11 @@ fn status_names_what_is_no_longer_served_until_it_is_repaired() -> Result<()> {
     play("served", 1)
 }
 
+#[test]
+fn status_names_each_bad_change_first_and_its_command_repairs_it() -> Result<()> {
+    play("changes", 0)
+}
+
 /// Only `./x test incidents` runs it.
 #[test]
 fn incidents_are_sent_behind_their_cause_and_ordinary_work_is_not() -> Result<()> {
