@@ -164,7 +164,8 @@ mod tests {
     use json_tree::{Value, json};
 
     use super::*;
-    use crate::volumes::atomic::{self, FileProjection};
+    use crate::volumes::atomic;
+    use crate::volumes::budget::FileProjection;
 
     fn pod(mounts: &[(&str, &str)]) -> Pod {
         let mounts: Vec<Value> = mounts
