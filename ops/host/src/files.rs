@@ -9,6 +9,8 @@ pub(crate) const SETTINGS: &str = "/etc/kontiki";
 pub(crate) const CONFIG: &str = "/etc/kontiki/config.yaml";
 pub(crate) const TOKEN: &str = "/etc/kontiki/token";
 pub(crate) const UNIT: &str = "/etc/systemd/system/kontiki.service";
+/// What the containerd of an installation keeps until the host stops.
+pub(crate) const RUNTIME_STATE: &str = "/run/kontiki-containerd";
 pub(crate) const BINARY: &str = "/usr/local/bin/kontiki";
 /// The programs that `kontiki upgrade apply` keeps on a host.
 pub const UPGRADE_DIR: &str = "/usr/local/lib/kontiki-upgrade";

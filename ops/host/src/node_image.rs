@@ -14,8 +14,7 @@ use nix::sched::{CloneFlags, unshare};
 use nix::sys::stat::{Mode, SFlag, makedev, mknod};
 use values::mountinfo;
 
-use crate::files::replace;
-use crate::own_runtime;
+use crate::files::{RUNTIME_STATE, replace};
 
 /// Only the image has this file. Other containers have their own init system, or a user who prepares them.
 const MARK: &str = "/opt/kontiki/node-image";
@@ -24,7 +23,7 @@ const CGROUPS: &str = "/sys/fs/cgroup";
 const MACHINE_ID: &str = "/var/lib/machine-id";
 /// What the runtime expects to be empty after a boot. The rest of /run may have mounts of the user, such as /run/secrets.
 /// The last one shows that the container is prepared.
-const VOLATILE: [&str; 3] = ["/run/netns", "/run/containerd", own_runtime::STATE];
+const VOLATILE: [&str; 3] = ["/run/netns", "/run/containerd", RUNTIME_STATE];
 /// Number of attempts to empty the top cgroup. Each `docker exec` adds a process to it.
 const MOVES_MAX: usize = 100;
 /// Number of loop devices that get a file. All containers of the machine share the devices.
@@ -65,7 +64,7 @@ pub fn prepare() -> Result<(), Failure> {
 /// A process that follows a new address starts again in the same container.
 fn is_prepared() -> bool {
     let table = fs::read(mountinfo::PATH).unwrap_or_default();
-    mountinfo::parse(&table).any(|entry| entry.point == Path::new(own_runtime::STATE))
+    mountinfo::parse(&table).any(|entry| entry.point == Path::new(RUNTIME_STATE))
 }
 
 /// Volumes with `mountPropagation` need shared mounts.

@@ -21,7 +21,7 @@ use nodeagent::runtime::report::{self, SHARED_PLUGIN_DIR};
 use nodeagent::{leftovers, selinux};
 
 use crate::containerd::{self, ContainerdConfig};
-use crate::files::UNIT as NODE_UNIT;
+use crate::files::{RUNTIME_STATE as STATE, UNIT as NODE_UNIT};
 use crate::{cni_plugins, node_image, user_namespace};
 
 pub(crate) use daemon::{PackageError, RuntimeDaemon, examine};
@@ -36,7 +36,6 @@ pub(crate) const HOST_SOCKET: &str = "/run/containerd/containerd.sock";
 /// Not in the data directory, which users move, copy and replace while containers run.
 pub(crate) const DIR: &str = "/var/lib/kontiki-containerd";
 const CONFIG: &str = "/var/lib/kontiki-containerd/config.toml";
-pub(crate) const STATE: &str = "/run/kontiki-containerd";
 const PROXY: &str = "/etc/kontiki/proxy.env";
 /// The variables that the node has passed on. They precede those of [`PROXY`].
 pub(crate) const OF_RUNTIME: &str = "/var/lib/kontiki-containerd/proxy.env";

@@ -6,6 +6,7 @@
 use std::fs;
 
 use crate::finding::HostFinding;
+use crate::node_image;
 use crate::role::ServiceRole;
 
 const NAME: &str = "ports";
@@ -83,11 +84,13 @@ fn in_use(port: u16, flag: Option<&str>, owner: Option<&ListeningProcess>) -> Ho
     HostFinding::fail(NAME, format!("port {port} is in use by {by}"), fix)
 }
 
-/// Whether a process is the installed service, which `kontiki install` restarts.
+/// Whether a process is the installed service, which `kontiki install` restarts, or that of the node image.
 fn is_own(command: &str) -> bool {
     let mut words = command.split(' ');
     let is_kontiki = words.next().is_some_and(|program| program.ends_with("/kontiki"));
-    is_kontiki && ServiceRole::installed().is_some_and(|role| words.next() == Some(&role.to_string()))
+    let is_service = ServiceRole::installed().is_some_and(|role| words.next() == Some(&role.to_string()));
+
+    is_kontiki && (is_service || node_image::is_this_host())
 }
 
 /// Port and inode of each listening socket of this host.
