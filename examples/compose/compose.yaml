@@ -2,7 +2,7 @@
 name: kontiki
 
 x-server: &server
-  image: kontiki-node:${KONTIKI_VERSION:?set it to the version of the image that you have loaded}
+  image: kontiki-node:${IMAGE_TAG:?set it to the version of the image that you have loaded}
   privileged: true
   restart: unless-stopped
 

@@ -1,8 +1,8 @@
 # The steps of the tests of the node image, for `run` and for tests/vm/container.sh. They follow docs/start/container.md.
 # The current folder has node.tar, busybox.tar, app.yaml, data.yaml and compose.yaml. The caller has sourced wait.sh.
 # shellcheck shell=dash
-export KUBECONFIG="$PWD/kubeconfig" KONTIKI_VERSION=test
-image=kontiki-node:$KONTIKI_VERSION
+export KUBECONFIG="$PWD/kubeconfig" IMAGE_TAG=test
+image=kontiki-node:$IMAGE_TAG
 
 fail() { echo "FAILED: $*" && exit 1; }
 inside() { docker exec --interactive kontiki "$@"; }
