@@ -280,7 +280,8 @@ fn matches_all(collection: &str, path: &str) -> bool {
 }
 
 fn is_collection(path: &str) -> bool {
-    const KINDS: [&str; 8] = [
+    const KINDS: [&str; 9] = [
+        "clustertrustbundles",
         "pods",
         "services",
         "nodes",
