@@ -278,6 +278,7 @@ async fn three_servers_send_each_finding_once_and_stop_the_heartbeat() -> Result
         Ok(first.must("status")?.contains("3 voting"))
     })?;
 
+    first.must("config set encrypt-resources=configmaps,events,leases.coordination.k8s.io")?;
     let url = format!("http://127.0.0.1:{port}");
 
     first.must(&format!(

@@ -27,6 +27,7 @@ told() {
 
 serve server-0 chat 8099
 shows '*default*' kubectl get serviceaccounts
+encrypt_all
 "$KONTIKI" config set 'notify-url=http://127.0.0.1:8099/#format=slack' 'heartbeat-url=http://127.0.0.1:8099/#every=15s' >/dev/null
 admin backup schedule "$FOLDER/backups" >/dev/null
 kubectl create deployment busy --image busybox:1.36 -- sh -c 'trap exit TERM; sleep 9999 & wait' >/dev/null
