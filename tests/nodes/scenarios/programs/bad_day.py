@@ -8,7 +8,7 @@ from browser import go, run, view
 with browser.started() as page:
     page.open(run(os.environ["KONTIKI"], "ui"))
     advice = "kontiki volume recover --from-node agent-0"
-    view(page, "lost-overview", "workloads are down", "A loss now would cost", advice)
+    view(page, "lost-overview", "workloads are down", "The hook of the last backup has failed", advice)
     incidents = page.run("return [...document.querySelectorAll('.findings > li')].map((one) => one.innerText)")
     first = incidents[0]
     assert 0 < first.index("NodeNotReady") < first.index("shop/web") < first.index("VolumeLost"), incidents
