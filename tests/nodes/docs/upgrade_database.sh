@@ -53,7 +53,11 @@ has_rows() {
 }
 
 features_wait() {
+    local level
     waits() { shows '*kontiki upgrade commit*exit code [1-9]*' with_exit_code timeout 90 kontiki "$@"; }
+    # A cluster of 0.4.0 has the level of the preview before the commit.
+    level=$(kontiki upgrade status -o json | python3 -c 'import json, sys; print(json.load(sys.stdin)["used"])')
+    [ "$level" -lt 5 ] || return 0
     PATIENCE=0 waits config set preview=1.37
     [ -n "$early" ] || return 0
     PATIENCE=0 waits config set sized-volumes=true
