@@ -44,9 +44,14 @@ fn unquoted_commands(source: &str) -> Vec<String> {
     let mut found = Vec::new();
 
     for token in TOKEN.captures_iter(source) {
-        let (None, Some(literal)) = (token.get(1), token.get(2)) else {
+        let Some(literal) = token.get(2) else {
             continue;
         };
+
+        let is_template = token.get(1).is_some();
+        if is_template {
+            continue;
+        }
 
         let continued: Vec<&str> = literal.as_str().split("\\\n").map(str::trim_start).collect();
         let text = continued.concat().replace(r"\n", "\n");
