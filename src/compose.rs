@@ -42,7 +42,6 @@ use apiserver::{ApiServer, ExternalAuthenticators, RequestHeaderConfig};
 use command::failure::{Failure, FailureCode, FailureContext};
 use command::process::{STOP_MAX, signalled};
 use controller_runtime::panics::{restarting, retrying};
-use futures::FutureExt as _;
 use jiff::SignedDuration;
 use kontiki_cluster::config::cluster::{ClusterSettings, RequestedSettings};
 use kontiki_cluster::config::features::EnabledComponents;
@@ -56,6 +55,7 @@ use raft_store::Store;
 use tokio_util::sync::CancellationToken;
 
 use prepared::PreparedServer;
+use tasks::TaskSet;
 
 pub use addressing::{NodeAddressing, NodePortAddresses};
 pub use agent::{AgentConfig, AgentHandle};
@@ -179,7 +179,7 @@ pub struct ServerHandle {
     stop: CancellationToken,
     /// Cancelled last: the other members need this one until its store has shut down.
     peering: CancellationToken,
-    tasks: tokio::task::JoinSet<()>,
+    tasks: TaskSet,
     /// Name and runtime socket of the worker node.
     node: Option<(String, PathBuf)>,
     failed: tokio::sync::mpsc::Receiver<Failure>,
@@ -216,7 +216,7 @@ impl ServerHandle {
         let api = prepared.api.clone();
         let store = prepared.store.clone();
         let stop = CancellationToken::new();
-        let mut tasks = tokio::task::JoinSet::new();
+        let mut tasks = TaskSet::default();
         volumes::serve_restores(&mut tasks, &mut prepared, &stop);
         let dir = prepared.config.data_dir.as_deref();
         let lineage = &prepared.material.lineage;
@@ -291,7 +291,7 @@ impl ServerHandle {
             let following =
                 async move { retrying("server-token", || token.follow(client.clone(), &dir)).await };
 
-            tasks.spawn(stop.clone().run_until_cancelled_owned(following).map(drop));
+            tasks.spawn_until(&stop, following);
         }
 
         let (sender, failed) = tokio::sync::mpsc::channel(4);
@@ -304,7 +304,7 @@ impl ServerHandle {
         if let Some(peers) = peers {
             tasks.spawn(run_backups(prepared.backups, stop.clone()));
             let watching = report_exclusion(peers, store.clone(), sender.clone());
-            tasks.spawn(stop.clone().run_until_cancelled_owned(watching).map(drop));
+            tasks.spawn_until(&stop, watching);
         }
 
         let mut shutdown = None;
@@ -323,11 +323,7 @@ impl ServerHandle {
             )?);
         }
 
-        tasks.spawn(
-            stop.clone()
-                .run_until_cancelled_owned(renewal.run(users, adoptions))
-                .map(drop),
-        );
+        tasks.spawn_until(&stop, renewal.run(users, adoptions));
 
         let peering = prepared.peering;
         let pod_ranges = cluster.cluster_cidr.texts();
@@ -354,8 +350,7 @@ impl ServerHandle {
     pub fn hold(&mut self, vip: netproxy::VirtualIp, port: u16) {
         let checking = vip_check::run((vip.address(), port).into(), self.store.clone());
 
-        self.tasks
-            .spawn(self.stop.clone().run_until_cancelled_owned(checking).map(drop));
+        self.tasks.spawn_until(&self.stop, checking);
 
         self.tasks
             .spawn(vip::keep(vip, self.store.clone(), self.stop.clone()));
@@ -386,8 +381,7 @@ impl ServerHandle {
 
         let logging = node::log_start(self.admin(), name, socket);
 
-        self.tasks
-            .spawn(self.stop.clone().run_until_cancelled_owned(logging).map(drop));
+        self.tasks.spawn_until(&self.stop, logging);
     }
 
     /// Runs until SIGINT or SIGTERM, then shuts down the node's components, the controllers, the API server and the
@@ -425,7 +419,7 @@ impl ServerHandle {
         self.store.hand_over().await;
         self.stop.cancel();
         self.api.stop();
-        let ended = async { while self.tasks.join_next().await.is_some() {} };
+        let ended = self.tasks.join();
 
         if tokio::time::timeout(STOP_MAX, ended).await.is_err() {
             tracing::warn!(timeout = ?STOP_MAX, "components did not shut down in time");
@@ -451,7 +445,7 @@ fn note_address(PreparedServer { config, peers, .. }: &PreparedServer) {
 /// Keeps the routes to pods that a server without a worker node needs for webhooks, aggregated APIs and the proxies of the
 /// API. A server without peers is for tests, and no node joins it.
 fn spawn_routes(
-    tasks: &mut tokio::task::JoinSet<()>,
+    tasks: &mut TaskSet,
     api: &ApiServer,
     (config, has_peers): (&ServerConfig, bool),
     cluster: &ClusterSettings,
@@ -483,7 +477,7 @@ fn spawn_routes(
 
 /// Applies the manifests of a server that can have nodes, and labels its own node.
 fn spawn_content(
-    tasks: &mut tokio::task::JoinSet<()>,
+    tasks: &mut TaskSet,
     api: &ApiServer,
     store: &Store,
     config: &ServerConfig,
@@ -498,7 +492,7 @@ fn spawn_content(
             conventions::label_node(client.clone(), name.clone())
         });
 
-        tasks.spawn(stop.clone().run_until_cancelled_owned(labelling).map(drop));
+        tasks.spawn_until(stop, labelling);
     }
 
     let is_wanted = config.features.is_some() && !config.extras.is_without_controllers;
@@ -518,7 +512,7 @@ fn spawn_content(
         manifests::ManifestController::new(client.clone(), store.clone(), name.clone(), folder.clone()).run()
     });
 
-    tasks.spawn(stop.clone().run_until_cancelled_owned(applying).map(drop));
+    tasks.spawn_until(stop, applying);
 }
 
 /// The identity of this process as a client of its own API.
@@ -533,7 +527,7 @@ fn observer() -> UserInfo {
 
 /// Lets a member of a cluster take part in the rotations of keys, also for the witnesses. Returns the steps that it has to take.
 fn spawn_keys(
-    tasks: &mut tokio::task::JoinSet<()>,
+    tasks: &mut TaskSet,
     prepared: &mut PreparedServer,
     stop: &CancellationToken,
 ) -> tokio::sync::mpsc::Receiver<AdoptKeys> {
@@ -543,7 +537,7 @@ fn spawn_keys(
         let client = client::local(&prepared.api, administrator(), "kontiki", None);
         let supervision = WitnessSupervisor::new(peers, prepared.store.clone(), client);
         let supervising = retrying("witnesses", move || supervision.clone().run());
-        tasks.spawn(stop.clone().run_until_cancelled_owned(supervising).map(drop));
+        tasks.spawn_until(stop, supervising);
     }
 
     if let Some((keys, requests)) = prepared.keys.take() {
@@ -564,18 +558,14 @@ fn spawn_keys(
         };
 
         let running = keys.run(signing, prepared.backups.clone(), requests);
-        tasks.spawn(stop.clone().run_until_cancelled_owned(running).map(drop));
+        tasks.spawn_until(stop, running);
     }
 
     steps
 }
 
 /// Answers API requests on a socket.
-fn serve(
-    tasks: &mut tokio::task::JoinSet<()>,
-    api: &ApiServer,
-    listener: std::net::TcpListener,
-) -> Result<(), Failure> {
+fn serve(tasks: &mut TaskSet, api: &ApiServer, listener: std::net::TcpListener) -> Result<(), Failure> {
     listener.set_nonblocking(true).step("cannot prepare a socket")?;
     let listener = tokio::net::TcpListener::from_std(listener).step("cannot listen for API requests")?;
     let api = api.clone();

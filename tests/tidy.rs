@@ -14,6 +14,8 @@ mod docs;
 mod durable_files;
 #[path = "tidy/field_paths.rs"]
 mod field_paths;
+#[path = "tidy/generic_code.rs"]
+mod generic_code;
 #[path = "tidy/imports.rs"]
 mod imports;
 #[path = "tidy/language.rs"]
@@ -46,24 +48,28 @@ use std::path::{Path, PathBuf};
 /// The crates of this workspace that each crate may depend on. The missing entries are what the table is for: controllers,
 /// nodeagent and netproxy are ordinary clients of the API, and the state machine `mvcc` does not depend on the log. Only
 /// the binary depends on `ops/local` and `ops/migrate`, and no component depends on a crate in `ops/`.
-const EDGES: [(&str, &[&str]); 46] = [
+const EDGES: [(&str, &[&str]); 47] = [
     ("proto", &[]),
     ("lib/allocator", &[]),
     ("lib/api-objects", &["json-tree", "values"]),
     ("lib/command", &["durable", "json-tree", "values"]),
     ("lib/cron", &["values"]),
-    ("lib/dialer", &["values"]),
+    ("lib/dialer", &["tasks", "values"]),
     ("lib/durable", &[]),
     ("lib/json-tree", &[]),
     ("proto/k8s", &[]),
     ("lib/panics", &["values"]),
     ("lib/process-metrics", &["k8s", "values"]),
-    ("lib/listener", &[]),
+    ("lib/listener", &["tasks"]),
     ("lib/restore-plan", &["api-objects", "json-tree", "values"]),
+    ("lib/tasks", &[]),
     ("lib/values", &["json-tree"]),
-    ("lib/volume-data", &["api-objects"]),
+    ("lib/volume-data", &["api-objects", "tasks"]),
     ("raft-store/mvcc", &["proto"]),
-    ("raft-store", &["durable", "listener", "mvcc", "proto", "values"]),
+    (
+        "raft-store",
+        &["durable", "listener", "mvcc", "proto", "tasks", "values"],
+    ),
     ("apiserver/schema", &["json-tree", "k8s", "values"]),
     ("apiserver/cel", &["json-tree", "values"]),
     (
@@ -104,12 +110,13 @@ const EDGES: [(&str, &[&str]); 46] = [
             "raft-store",
             "restoration",
             "restore-plan",
+            "tasks",
             "values",
         ],
     ),
     (
         "lib/controller-runtime",
-        &["json-tree", "api-objects", "k8s", "panics", "values"],
+        &["json-tree", "api-objects", "k8s", "panics", "tasks", "values"],
     ),
     (
         "controllers",
@@ -120,6 +127,7 @@ const EDGES: [(&str, &[&str]); 46] = [
             "k8s",
             "controller-runtime",
             "kinds",
+            "tasks",
             "values",
         ],
     ),
@@ -136,13 +144,21 @@ const EDGES: [(&str, &[&str]); 46] = [
             "process-metrics",
             "proto",
             "schema",
+            "tasks",
             "values",
             "volume-data",
         ],
     ),
     (
         "netproxy",
-        &["controller-runtime", "durable", "json-tree", "listener", "values"],
+        &[
+            "controller-runtime",
+            "durable",
+            "json-tree",
+            "listener",
+            "tasks",
+            "values",
+        ],
     ),
     (
         "netproxy/acme",
@@ -156,6 +172,7 @@ const EDGES: [(&str, &[&str]); 46] = [
             "netproxy",
             "process-metrics",
             "controller-runtime",
+            "tasks",
             "values",
         ],
     ),
@@ -172,6 +189,7 @@ const EDGES: [(&str, &[&str]); 46] = [
             "raft-store",
             "restoration",
             "restore-plan",
+            "tasks",
             "values",
         ],
     ),
@@ -189,6 +207,7 @@ const EDGES: [(&str, &[&str]); 46] = [
             "nodeagent",
             "raft-store",
             "controller-runtime",
+            "tasks",
             "values",
         ],
     ),
@@ -204,6 +223,7 @@ const EDGES: [(&str, &[&str]); 46] = [
             "raft-store",
             "restore-plan",
             "controller-runtime",
+            "tasks",
             "values",
             "volume-data",
         ],
@@ -224,6 +244,7 @@ const EDGES: [(&str, &[&str]); 46] = [
             "proto",
             "raft-store",
             "controller-runtime",
+            "tasks",
             "values",
         ],
     ),
@@ -242,6 +263,7 @@ const EDGES: [(&str, &[&str]); 46] = [
             "netproxy",
             "raft-store",
             "controller-runtime",
+            "tasks",
             "values",
         ],
     ),
@@ -262,7 +284,7 @@ const EDGES: [(&str, &[&str]); 46] = [
             "values",
         ],
     ),
-    ("ops/images", &["api-objects", "command", "json-tree"]),
+    ("ops/images", &["api-objects", "command", "json-tree", "tasks"]),
     (
         "ops/local",
         &[
@@ -277,6 +299,7 @@ const EDGES: [(&str, &[&str]); 46] = [
             "listener",
             "netproxy",
             "nodeagent",
+            "tasks",
             "values",
         ],
     ),
@@ -381,6 +404,7 @@ const EDGES: [(&str, &[&str]); 46] = [
             "nodeagent",
             "raft-store",
             "restore-plan",
+            "tasks",
             "values",
             "volume-data",
         ],
@@ -418,7 +442,7 @@ const PURE: [&str; 27] = [
     "ops/local/src/layout.rs",
 ];
 
-const IMPURE_WORDS: [&str; 12] = [
+const IMPURE_WORDS: [&str; 13] = [
     "async fn",
     ".await",
     "SystemTime::now",
@@ -430,6 +454,7 @@ const IMPURE_WORDS: [&str; 12] = [
     "thread::spawn",
     "rand::",
     "tokio::",
+    "tasks::",
     "RandomState",
 ];
 

@@ -180,7 +180,7 @@ fn verdict(is_healthy: bool, body: &Value) -> Response<String> {
 fn serve(port: u16, public: Option<OpenRanges>, pages: PageLookup) -> AbortOnDropHandle<()> {
     let start = move || accept(port, public.clone(), pages.clone());
 
-    AbortOnDropHandle::new(tokio::spawn(controller_runtime::panics::retrying(
+    AbortOnDropHandle::new(tasks::spawn(controller_runtime::panics::retrying(
         "health-checks",
         start,
     )))
@@ -214,7 +214,7 @@ async fn accept(port: u16, public: Option<OpenRanges>, pages: PageLookup) {
             .serve_connection(TokioIo::new(socket), hyper::service::service_fn(answer));
 
         // An error ends only this connection.
-        tokio::spawn(tokio::time::timeout(CONNECTION_TIME_MAX, serving));
+        tasks::spawn(tokio::time::timeout(CONNECTION_TIME_MAX, serving));
     }
 }
 

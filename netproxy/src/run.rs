@@ -143,7 +143,7 @@ pub fn run(
 
         // Other components need seconds to stop. Without a second node, queries would wait for those and for the next start.
         if held_sockets::is_active() {
-            tokio::spawn(resolving);
+            tasks::spawn(resolving);
         } else {
             let _ = tokio::time::timeout(LAST_ANSWERS, resolving).await;
         }
@@ -206,7 +206,7 @@ async fn proxy(
     let announce = move || balancer::announce(client.clone(), node.clone(), address, mode, exposed.clone());
 
     // A task of its own, so that a large change of the rules does not delay its heartbeats.
-    let _announcing = AbortOnDropHandle::new(tokio::spawn(panics::retrying("load-balancer", announce)));
+    let _announcing = AbortOnDropHandle::new(tasks::spawn(panics::retrying("load-balancer", announce)));
     let calico = (mode == ProxyMode::Ipvs).then(calico::report_egress_gap);
 
     let serve_health =

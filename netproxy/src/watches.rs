@@ -106,7 +106,7 @@ impl InputChanges {
         let unlisted = table.len();
 
         for follow in table {
-            tokio::spawn(follow(client.clone(), sender.clone()));
+            tasks::spawn(follow(client.clone(), sender.clone()));
         }
 
         Self { receiver, unlisted }

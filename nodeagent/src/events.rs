@@ -55,7 +55,7 @@ impl NodeEventRecorder {
     pub fn new(client: Client, node_name: String) -> Self {
         let (queue, mut records) = fair_queue::channel(QUEUE_MAX);
 
-        tokio::spawn(async move {
+        tasks::spawn(async move {
             let mut attempts = ::controller_runtime::panics::PanicBackoff::of("events");
 
             while attempts

@@ -580,7 +580,7 @@ impl EnsureImageRequest<'_> {
         let to = self.full.clone();
 
         // The task ends even if the pod is deleted meanwhile.
-        let renamed = tokio::spawn(async move { names.rename(&from, &to).await }).await;
+        let renamed = tasks::spawn(async move { names.rename(&from, &to).await }).await;
         renamed.map_err(|error| tonic::Status::aborted(error.to_string()))??;
         let is_renamed = |image: &Image| image.id == id && names::aliases(image).next().is_none();
 

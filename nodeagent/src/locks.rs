@@ -68,7 +68,7 @@ impl KeyedGuard {
             return result;
         }
 
-        match tokio::spawn(work)
+        match tasks::spawn(work)
             .await
             .map_err(tokio::task::JoinError::try_into_panic)
         {

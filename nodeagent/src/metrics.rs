@@ -458,7 +458,7 @@ impl AgentMetrics {
         };
 
         // A failed reading is repeated with the next tick.
-        let _ = tokio::task::spawn_blocking(move || metrics.usage(read)).await;
+        let _ = tasks::spawn_blocking(move || metrics.usage(read)).await;
     }
 
     /// Writes the resource usage of the containers, with the names of cAdvisor. Reads several files for each container.

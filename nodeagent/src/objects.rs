@@ -86,7 +86,7 @@ impl PodObjectCache {
         let config_maps = WatchedObjects::new(client.clone(), shutdown.clone());
         let secrets = WatchedObjects::new(client.clone(), shutdown.clone());
         let source = WatchSource::all(&ResourceType::of::<Service>());
-        tokio::spawn(services.follow(client.clone(), source, shutdown.clone()));
+        tasks::spawn(services.follow(client.clone(), source, shutdown.clone()));
 
         PodObjectCache {
             certificates: PodCertificates::new(client.clone()),

@@ -104,7 +104,7 @@ impl StateDb {
         loop {
             let path = dir.to_owned();
 
-            let error = match tokio::task::spawn_blocking(move || Self::try_open(&path)).await {
+            let error = match tasks::spawn_blocking(move || Self::try_open(&path)).await {
                 Ok(Ok(state)) => return state,
                 Ok(Err(error)) => error.to_string(),
                 Err(error) => error.to_string(),
@@ -204,7 +204,7 @@ impl StateDb {
         let state = self.clone();
         let key = full_key::<T>(key);
 
-        let work = tokio::task::spawn_blocking(move || {
+        let work = tasks::spawn_blocking(move || {
             let _writing = state
                 .0
                 .writing
@@ -234,7 +234,7 @@ impl StateDb {
     async fn put_encoded(&self, key: String, record: Option<Vec<u8>>) -> Result<(), StateError> {
         self.change(&key, record)?;
         let state = self.clone();
-        let synced = tokio::task::spawn_blocking(move || state.sync()).await;
+        let synced = tasks::spawn_blocking(move || state.sync()).await;
         synced.unwrap_or_else(|error| Err(self.failed("sync", io::Error::other(error))))
     }
 

@@ -111,5 +111,5 @@ async fn copy_from(history: &Arc<History>, other: &PeerClient) -> io::Result<()>
 
 /// A panic counts as an error, because sled panics on some damaged files.
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
-    tokio::task::spawn_blocking(work).await?
+    tasks::spawn_blocking(work).await?
 }

@@ -118,7 +118,7 @@ pub(crate) async fn watch_space(space: Arc<DiskSpace>, replica: Replica, shared:
             let space = space.clone();
 
             // On another thread, because reserving space blocks on the disk.
-            let checking = tokio::task::spawn_blocking(move || space.check());
+            let checking = tasks::spawn_blocking(move || space.check());
 
             checking
                 .await

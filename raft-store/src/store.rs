@@ -189,7 +189,7 @@ impl Store {
             let (replica, background, shared) = starting.await?;
 
             let tasks = CancellationToken::new();
-            let spawn = |name, work| tokio::spawn(run_guarded(tasks.clone(), alarm.guard(name), work));
+            let spawn = |name, work| tasks::spawn(run_guarded(tasks.clone(), alarm.guard(name), work));
 
             for (name, work) in replica.work(background) {
                 spawn(name, work);
@@ -610,7 +610,7 @@ impl std::fmt::Debug for Store {
 
 /// Opens a directory on another thread, because that blocks on the disk.
 fn open_storage(dir: Arc<Path>, space: Arc<DiskSpace>) -> BoxFuture<'static, io::Result<RaftStorage>> {
-    let opening = tokio::task::spawn_blocking(move || {
+    let opening = tasks::spawn_blocking(move || {
         let storage = RaftStorage::within(&dir, &space)?;
 
         // The reserve exists, and a full disk is known, before the first write.

@@ -7,12 +7,11 @@ use std::time::Duration;
 
 use command::failure::Failure;
 use command::process::{STOP_MAX, signalled};
-use futures::FutureExt as _;
 use kontiki_cluster::config::cluster::{ClusterSettings, RequestedSettings};
 use kontiki_cluster::node::AGENT_PORT;
 use kontiki_cluster::worker::{JoinTarget, JoinedWorker};
+use tasks::TaskSet;
 use tokio::sync::{mpsc, watch};
-use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use super::metrics::MetricsByComponent;
@@ -36,7 +35,7 @@ pub struct AgentHandle {
     client: kube::Client,
     stop: CancellationToken,
     shutdown: super::host_shutdown::HostShutdown,
-    tasks: JoinSet<()>,
+    tasks: TaskSet,
     failed: mpsc::Receiver<Failure>,
 }
 
@@ -80,13 +79,13 @@ impl AgentHandle {
         let certificate_names = node.names();
 
         let stop = CancellationToken::new();
-        let mut tasks = JoinSet::new();
-        tasks.spawn(until_cancelled(&stop, worker.follow_moves(server_moves)));
+        let mut tasks = TaskSet::default();
+        tasks.spawn_until(&stop, worker.follow_moves(server_moves));
 
         let mut agent = Self::spawn_components(clients, node, worker.cluster(), stop, tasks)?;
 
         let membership = worker.keep(client, certificate_names, tunnel_mode, agent_address, serving);
-        agent.tasks.spawn(until_cancelled(&agent.stop, membership));
+        agent.tasks.spawn_until(&agent.stop, membership);
 
         Ok(agent)
     }
@@ -100,7 +99,13 @@ impl AgentHandle {
         node: NodeConfig,
         cluster: &ClusterSettings,
     ) -> Result<Self, Failure> {
-        Self::spawn_components(clients, node, cluster, CancellationToken::new(), JoinSet::new())
+        Self::spawn_components(
+            clients,
+            node,
+            cluster,
+            CancellationToken::new(),
+            TaskSet::default(),
+        )
     }
 
     fn spawn_components(
@@ -108,7 +113,7 @@ impl AgentHandle {
         node: NodeConfig,
         cluster: &ClusterSettings,
         stop: CancellationToken,
-        mut tasks: JoinSet<()>,
+        mut tasks: TaskSet,
     ) -> Result<Self, Failure> {
         let (report_failure, failed) = mpsc::channel(4);
         let name = node.name.clone();
@@ -138,7 +143,7 @@ impl AgentHandle {
     pub fn log_node(&mut self) {
         let logging = node::log_start(self.client.clone(), self.name.clone(), self.socket.clone());
 
-        self.tasks.spawn(until_cancelled(&self.stop, logging));
+        self.tasks.spawn_until(&self.stop, logging);
     }
 
     /// Waits until the node is Ready.
@@ -180,7 +185,7 @@ impl AgentHandle {
         self.shutdown.end_pods_if_begun().await;
         self.stop.cancel();
 
-        let ended = async { while self.tasks.join_next().await.is_some() {} };
+        let ended = self.tasks.join();
 
         if tokio::time::timeout(STOP_MAX, ended).await.is_err() {
             tracing::warn!(timeout = ?STOP_MAX, "components did not shut down in time");
@@ -188,8 +193,4 @@ impl AgentHandle {
 
         result
     }
-}
-
-fn until_cancelled<F: Future>(stop: &CancellationToken, task: F) -> impl Future<Output = ()> + use<F> {
-    stop.clone().run_until_cancelled_owned(task).map(drop)
 }

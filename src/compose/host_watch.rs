@@ -185,7 +185,7 @@ impl HostWatch {
             .collect();
 
         // It ends with the runtime.
-        tokio::spawn(self.inputs.watch());
+        tasks::spawn(self.inputs.watch());
 
         tokio::select! {
             result = stopped => result.map(|()| ProcessEnd::Stopped),

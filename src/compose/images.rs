@@ -1,18 +1,17 @@
 //! Starts the distribution of images, in a server that can have nodes.
 
 use controller_runtime::panics::retrying;
-use futures::FutureExt as _;
 use kontiki_cluster::client;
 use kontiki_cluster::config::proxy;
 use kontiki_distribution::{ClusterAccess, DigestResolver, ImageDistribution, Proxies};
 use nodeagent::ImageFiles;
-use tokio::task::JoinSet;
+use tasks::TaskSet;
 use tokio_util::sync::CancellationToken;
 
 use super::prepared::PreparedServer;
 
 /// Serves the endpoints until `stop`. It precedes the listeners, so that no node takes this server for one without them.
-pub(super) fn spawn(tasks: &mut JoinSet<()>, prepared: &PreparedServer, stop: &CancellationToken) {
+pub(super) fn spawn(tasks: &mut TaskSet, prepared: &PreparedServer, stop: &CancellationToken) {
     let PreparedServer {
         api,
         backups,
@@ -69,7 +68,7 @@ pub(super) fn spawn(tasks: &mut JoinSet<()>, prepared: &PreparedServer, stop: &C
         own.clone().keep_backups(backups.clone(), dir.clone())
     });
 
-    tasks.spawn(stop.clone().run_until_cancelled_owned(saving).map(drop));
+    tasks.spawn_until(stop, saving);
     let keeping = retrying("image-copies", move || distribution.clone().keep_replicas());
-    tasks.spawn(stop.clone().run_until_cancelled_owned(keeping).map(drop));
+    tasks.spawn_until(stop, keeping);
 }

@@ -10,15 +10,15 @@ use access::UserInfo;
 use apiserver::ApiServer;
 use controller_runtime::panics::{restarting, retrying};
 use controllers::{ControllerName, DecodedPods};
-use futures::future::{FutureExt as _, OptionFuture, join_all};
+use futures::future::{OptionFuture, join_all};
 use kinds::FeatureGates;
 use kontiki_cluster::config::cluster::ClusterSettings;
 use kontiki_cluster::config::features::{EnabledComponents, OptionalComponent};
 use kontiki_cluster::succession::ControllerIssuer;
 use kontiki_cluster::{client, joining};
 use raft_store::Store;
+use tasks::TaskSet;
 use tokio::sync::watch;
-use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use super::certificates::{AuthoritySigner, TokenSigner};
@@ -54,7 +54,7 @@ pub(super) struct ControllerInputs {
 
 /// Starts and stops the controllers and the scheduler as this member gains and loses leadership, until `stop`.
 pub(super) fn spawn(
-    tasks: &mut JoinSet<()>,
+    tasks: &mut TaskSet,
     api: &ApiServer,
     store: &Store,
     parts: &ControllerInputs,
@@ -86,7 +86,7 @@ pub(super) fn spawn(
             stand_by(client.clone(), store.clone(), pods.clone())
         });
 
-        tasks.spawn(stop.clone().run_until_cancelled_owned(standing_by).map(drop));
+        tasks.spawn_until(&stop, standing_by);
     }
 
     tasks.spawn(async move {
@@ -104,7 +104,7 @@ pub(super) fn spawn(
                 let api = api.clone();
                 let parts = parts.clone();
 
-                tokio::spawn(restarting("leader", until.clone(), move |until| {
+                tasks::spawn(restarting("leader", until.clone(), move |until| {
                     lead(api.clone(), term.0, gates, parts.clone(), until)
                 }))
             });
@@ -237,7 +237,7 @@ async fn lead(
 
     let networking = parts
         .features
-        .map(|features| tokio::spawn(network::lead(networker, features, parts.ports, until.clone())));
+        .map(|features| tasks::spawn(network::lead(networker, features, parts.ports, until.clone())));
 
     let approver = client::local(&api, approver, "kontiki-node-approver", Some(term));
 

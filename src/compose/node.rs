@@ -22,8 +22,8 @@ use kontiki_cluster::node::{AGENT_PORT, DNS_PORT, is_ready, unready_message};
 use kontiki_cluster::renewal::{NodeServingCertificate, server_tls};
 use kontiki_cluster::skew::VERSION;
 use netproxy::model::{HostReservations, IpRange};
+use tasks::TaskSet;
 use tokio::sync::{mpsc, watch};
-use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use super::addressing::{self, NodeAddressing};
@@ -244,7 +244,7 @@ impl NodeClients {
 /// # Errors
 /// The host does not support the requested proxy mode.
 pub(super) fn spawn(
-    tasks: &mut JoinSet<()>,
+    tasks: &mut TaskSet,
     clients: NodeClients,
     (node, cluster, metrics): (NodeConfig, &ClusterSettings, &MetricsByComponent),
     stop: &CancellationToken,
@@ -328,7 +328,7 @@ pub(super) fn spawn(
 }
 
 fn spawn_agent(
-    tasks: &mut JoinSet<()>,
+    tasks: &mut TaskSet,
     client: kube::Client,
     mut options: nodeagent::AgentOptions,
     stop: CancellationToken,
@@ -402,7 +402,7 @@ fn prepare_pulls(node: &NodeConfig, cluster: &ClusterSettings) -> Result<nodeage
 
 /// Starts the routes to the pods of other nodes.
 pub(super) fn spawn_routes(
-    tasks: &mut JoinSet<()>,
+    tasks: &mut TaskSet,
     client: kube::Client,
     options: netproxy::routes::RouteOptions,
     stop: &CancellationToken,
@@ -422,7 +422,7 @@ pub(super) fn check_mode(mode: netproxy::ProxyMode) -> Result<(), Failure> {
 
 /// Starts the ingress proxy and NetworkPolicies, and publishes the addresses of load balancers.
 fn spawn_features(
-    tasks: &mut JoinSet<()>,
+    tasks: &mut TaskSet,
     clients: &NodeClients,
     (node, cluster, metrics): (&NodeConfig, &ClusterSettings, &MetricsByComponent),
     (addresses, openings): (&[IpAddr], &netproxy::model::NodeExposure),
@@ -466,7 +466,7 @@ fn spawn_features(
         enforcing,
         addressing::publish(&clients.agent, &node.name, openings).boxed(),
     ] {
-        tasks.spawn(stop.clone().run_until_cancelled_owned(task).map(drop));
+        tasks.spawn_until(stop, task);
     }
 
     gate

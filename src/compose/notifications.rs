@@ -1,16 +1,15 @@
 //! Starts the notifier of a server that is a member of a cluster.
 
 use controller_runtime::panics::retrying;
-use futures::FutureExt as _;
 use kontiki_cluster::client;
 use kontiki_health::notify::Notifier;
-use tokio::task::JoinSet;
+use tasks::TaskSet;
 use tokio_util::sync::CancellationToken;
 
 use super::prepared::PreparedServer;
 
 /// Runs it until `stop`.
-pub(super) fn spawn(tasks: &mut JoinSet<()>, prepared: &PreparedServer, stop: &CancellationToken) {
+pub(super) fn spawn(tasks: &mut TaskSet, prepared: &PreparedServer, stop: &CancellationToken) {
     let PreparedServer {
         api,
         store,
@@ -31,5 +30,5 @@ pub(super) fn spawn(tasks: &mut JoinSet<()>, prepared: &PreparedServer, stop: &C
     let client = client::local(api, super::administrator(), "kontiki-notify", None);
     let notifier = Notifier::new(store.clone(), client, reporter.clone(), cluster.clone(), dir);
     let running = retrying("notifier", move || notifier.clone().run());
-    tasks.spawn(stop.clone().run_until_cancelled_owned(running).map(drop));
+    tasks.spawn_until(stop, running);
 }

@@ -118,7 +118,7 @@ async fn elected(client: kube::Client, lease: &'static str, work: LeaderTask<'_>
     }
 
     let stop = CancellationToken::new();
-    let working = tokio::spawn(work(stop.clone()));
+    let working = tasks::spawn(work(stop.clone()));
 
     let result = tokio::select! {
         result = stopped => result,

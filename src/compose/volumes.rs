@@ -7,7 +7,7 @@ use controller_runtime::panics::restarting;
 use futures::FutureExt as _;
 use kontiki_cluster::client;
 use kontiki_volumes::{SchedulerFilters, VolumeOpsContext, backups, operations, restore_points};
-use tokio::task::JoinSet;
+use tasks::TaskSet;
 use tokio_util::sync::CancellationToken;
 
 use super::prepared::PreparedServer;
@@ -17,29 +17,25 @@ const SILENCE_MAX: Duration = Duration::from_secs(30);
 
 /// Executes the restores that clients request and lists restore points, until `stop`. It begins before the API answers, so that
 /// no request waits for a quorum, and is executed long after its client has given up.
-pub(super) fn serve_restores(
-    tasks: &mut JoinSet<()>,
-    prepared: &mut PreparedServer,
-    stop: &CancellationToken,
-) {
+pub(super) fn serve_restores(tasks: &mut TaskSet, prepared: &mut PreparedServer, stop: &CancellationToken) {
     let requests = prepared.restores.take();
 
     if let Some((context, requests)) = context(prepared, stop).zip(requests) {
         let serving =
             operations::restore::serve(context, filters(prepared), prepared.backups.clone(), requests);
-        tasks.spawn(stop.clone().run_until_cancelled_owned(serving).map(drop));
+        tasks.spawn_until(stop, serving);
     }
 
     let queries = prepared.restore_points.take();
 
     if let Some((context, queries)) = context(prepared, stop).zip(queries) {
         let listing = restore_points::serve(context, queries);
-        tasks.spawn(stop.clone().run_until_cancelled_owned(listing).map(drop));
+        tasks.spawn_until(stop, listing);
     }
 }
 
 /// Runs the tasks until `stop`.
-pub(super) fn spawn(tasks: &mut JoinSet<()>, prepared: &PreparedServer, stop: &CancellationToken) {
+pub(super) fn spawn(tasks: &mut TaskSet, prepared: &PreparedServer, stop: &CancellationToken) {
     let Some((context, (keys, _))) = context(prepared, stop).zip(prepared.keys.as_ref()) else {
         return;
     };
@@ -49,7 +45,7 @@ pub(super) fn spawn(tasks: &mut JoinSet<()>, prepared: &PreparedServer, stop: &C
     }
 
     let backing_up = backups::run(context.clone(), prepared.backups.clone());
-    tasks.spawn(stop.clone().run_until_cancelled_owned(backing_up).map(drop));
+    tasks.spawn_until(stop, backing_up);
 
     let dir = keys.dir.clone();
     let filters = filters(prepared);

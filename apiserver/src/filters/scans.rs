@@ -73,7 +73,7 @@ impl ScanLimiter {
             refusal: OnceLock::new(),
         });
 
-        let scanning = tokio::task::spawn_blocking(move || {
+        let scanning = tasks::spawn_blocking(move || {
             let _turn = turn;
             let result = panics::contain("request", "scan", || work(budget.clone()))?;
 

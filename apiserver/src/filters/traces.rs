@@ -126,7 +126,7 @@ impl TraceCollector {
         let body = json!({"resourceSpans": [{"resource": {"attributes": resource}, "scopeSpans": [scope]}]});
         let collector = self.clone();
 
-        tokio::spawn(async move {
+        tasks::spawn(async move {
             match tokio::time::timeout(SEND_MAX, collector.post(body.to_string().into())).await {
                 Ok(Ok(code)) if code.is_success() => {}
                 result => tracing::warn!(url = ?collector, ?result, "failed to send a trace"),

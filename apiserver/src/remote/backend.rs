@@ -2,11 +2,10 @@
 
 use access::pki::{ClientIdentity, connect_error, trusting};
 use axum::body::Body;
+use dialer::{Http1Client, Http1Sender};
 use http::header::UPGRADE;
 use http::{Request, Response};
 use hyper::body::{Body as _, Incoming};
-use hyper::client::conn::http1::SendRequest;
-use hyper_util::rt::TokioIo;
 use rustls::pki_types::ServerName;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -21,7 +20,7 @@ const IDLE_MAX: usize = 32;
 pub(crate) type BackendAddress = (String, u16);
 
 /// Connections that no request uses, with their address.
-type IdleSenders = Vec<(BackendAddress, SendRequest<Body>)>;
+type IdleSenders = Vec<(BackendAddress, Http1Sender)>;
 
 /// A server with its TLS settings.
 pub(crate) struct BackendClient {
@@ -95,7 +94,7 @@ impl BackendClient {
         Ok(response)
     }
 
-    async fn connect(&self, address: &BackendAddress) -> Result<SendRequest<Body>, String> {
+    async fn connect(&self, address: &BackendAddress) -> Result<Http1Sender, String> {
         let stream = super::proxy::dial(&address.0, address.1)
             .await
             .map_err(|error| error.to_string())?;
@@ -103,19 +102,12 @@ impl BackendClient {
         let secured = self.connector.connect(self.name.clone(), stream).await;
         let secured = secured.map_err(|error| connect_error(&error))?;
 
-        let handshake = dialer::http1()
-            .handshake(TokioIo::new(dialer::LenientTlsStream(secured)))
-            .await;
-
-        let (sender, connection) = handshake.map_err(|error| error.to_string())?;
-
-        // The task ends when the connection is closed, or its sender is dropped.
-        tokio::spawn(connection.with_upgrades());
-        Ok(sender)
+        let opened = Http1Client::open(dialer::LenientTlsStream(secured)).await;
+        Ok(opened.map_err(|error| error.to_string())?.sender)
     }
 
     /// Takes a connection to an address that is still open.
-    fn kept(&self, address: &BackendAddress) -> Option<SendRequest<Body>> {
+    fn kept(&self, address: &BackendAddress) -> Option<Http1Sender> {
         let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
         idle.retain(|(_, sender)| !sender.is_closed());
 
@@ -127,11 +119,11 @@ impl BackendClient {
     }
 
     /// Keeps a connection once its response is read to the end.
-    fn keep(&self, address: &BackendAddress, mut sender: SendRequest<Body>) {
+    fn keep(&self, address: &BackendAddress, mut sender: Http1Sender) {
         let idle = Arc::downgrade(&self.idle);
         let address = address.clone();
 
-        tokio::spawn(async move {
+        tasks::spawn(async move {
             if sender.ready().await.is_err() {
                 return;
             }

@@ -215,7 +215,7 @@ impl ApiServer {
     /// Waits until all audit events recorded so far are written.
     pub async fn flush_audit(&self) {
         let inner = self.inner.clone();
-        let flushing = tokio::task::spawn_blocking(move || inner.flush_audit());
+        let flushing = tasks::spawn_blocking(move || inner.flush_audit());
 
         // A panic in the task has been logged by the panic hook.
         let _ = flushing.await;

@@ -117,7 +117,7 @@ pub(super) fn follow(
 
     note();
 
-    let task = AbortOnDropHandle::new(tokio::spawn(async move {
+    let task = AbortOnDropHandle::new(tasks::spawn(async move {
         loop {
             let is_rotating = trusted
                 .borrow()

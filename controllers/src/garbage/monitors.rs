@@ -266,7 +266,7 @@ impl ResourceMonitors {
 
         let cancel = self.cancel.child_token();
 
-        tokio::spawn(cache.follow(
+        tasks::spawn(cache.follow(
             self.reader.clone(),
             WatchSource::metadata(&resource),
             cancel.clone(),

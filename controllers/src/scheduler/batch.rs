@@ -26,7 +26,7 @@ impl BindingBatcher {
             let (sender, mut receiver) = mpsc::channel(BINDINGS_MAX);
             let client = client.clone();
 
-            tokio::spawn(async move {
+            tasks::spawn(async move {
                 // The pods of an interrupted batch get an error and are tried again.
                 let mut attempts = PanicBackoff::of(COMPONENT);
                 while attempts.run("", run(&client, &mut receiver)).await.is_none() {}

@@ -117,7 +117,7 @@ impl Scheduler {
 
         let cancel = self.cancel.clone();
 
-        tokio::spawn(async move {
+        tasks::spawn(async move {
             let executing = panics::contained(COMPONENT, key, executing);
 
             tokio::select! {
@@ -137,7 +137,7 @@ impl Scheduler {
     fn warn_unless_helped(self: &Arc<Self>, pod: Arc<Pod>, message: String) {
         let scheduler = Arc::clone(self);
 
-        tokio::spawn(self.cancel.clone().run_until_cancelled_owned(async move {
+        tasks::spawn(self.cancel.clone().run_until_cancelled_owned(async move {
             tokio::time::sleep(WATCH_LAG).await;
 
             if scheduler
@@ -166,7 +166,7 @@ impl Scheduler {
             let scheduler = Arc::clone(self);
             let pod = Arc::clone(pod);
 
-            tokio::spawn(async move {
+            tasks::spawn(async move {
                 scheduler
                     .write_condition(&pod, ("SchedulerError", SET_ASIDE), None)
                     .await

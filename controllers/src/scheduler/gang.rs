@@ -176,7 +176,7 @@ impl Scheduler {
         let client = self.client.clone();
         let group = group.clone();
 
-        tokio::spawn(async move {
+        tasks::spawn(async move {
             let status = (group.namespace.as_str(), group.name.as_str(), "status");
 
             let written = client

@@ -208,7 +208,7 @@ fn start(
         let uptime = None;
         let renewals = lease::keep(client.clone(), "kube-scheduler", term, uptime, cancel.clone());
 
-        Some(tokio::spawn(renewals))
+        Some(tasks::spawn(renewals))
     };
 
     let scheduler = Arc::new(Scheduler {

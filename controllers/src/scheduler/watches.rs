@@ -148,7 +148,7 @@ pub(super) fn start(
     all.devices();
     all.groups();
 
-    all.started.0.push(tokio::spawn(pods.follow(
+    all.started.0.push(tasks::spawn(pods.follow(
         &scheduler.pods,
         client.clone(),
         cancel.clone(),
@@ -174,7 +174,7 @@ impl SchedulerWatches<'_> {
             self.cancel.clone(),
         );
 
-        tasks.push(tokio::spawn(follow));
+        tasks.push(tasks::spawn(follow));
     }
 
     /// Calls `put` with each new object of a kind, and with `None` for a deleted one.
@@ -240,7 +240,7 @@ impl SchedulerWatches<'_> {
             cancel.clone(),
         );
 
-        self.started.0.push(tokio::spawn(async move {
+        self.started.0.push(tasks::spawn(async move {
             if cancel.run_until_cancelled(wanted.notified()).await.is_some() {
                 follow.await;
             }
@@ -288,7 +288,7 @@ impl SchedulerWatches<'_> {
         let client = self.client.clone();
         let cancel = self.cancel.clone();
 
-        self.started.0.push(tokio::spawn(async move {
+        self.started.0.push(tasks::spawn(async move {
             cancel
                 .run_until_cancelled(rules::follow(cache, client, &has_devices, set_known))
                 .await;

@@ -148,7 +148,7 @@ impl EventRecorder {
 
         let writer = Arc::clone(&source);
 
-        tokio::spawn(async move {
+        tasks::spawn(async move {
             tokio::select! {
                 () = cancel.cancelled() => {}
                 () = writer.write_all(backlog) => {}

@@ -2,11 +2,12 @@
 //!
 //! - [`connect`] chooses among the addresses of a name.
 //! - [`proxy`] decides whether a connection uses a proxy.
-//! - [`http1`] writes and accepts HTTP/1.1 headers as Go does.
+//! - [`Http1Client`] writes and accepts HTTP/1.1 headers as Go does.
 //! - [`LenientTlsStream`] accepts the end of a TLS connection without an alert.
 //!
 //! Upstream: `net`, `net/http`, `crypto/tls`.
 
+mod http1;
 pub mod proxy;
 
 use std::io;
@@ -17,18 +18,16 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use hyper::client::conn::http1::Builder;
+
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpStream, ToSocketAddrs};
+
+pub use http1::{Http1Client, Http1Sender};
 
 /// How long an address is tried alone before the next one is tried beside it; Go's value.
 const HEAD_START: Duration = Duration::from_millis(300);
 /// Number of addresses of a name that are tried. Each can hold a socket until the caller gives up.
 const ADDRESSES_MAX: usize = 16;
-/// Number of headers of a response. hyper's own limit is 100, which an application with many cookies exceeds.
-const HEADERS_MAX: usize = 1024;
-/// Size of the head of a response, and of each piece of its body that waits for a slow client.
-const BUFFER_BYTES_MAX: usize = 256 << 10;
 
 /// Connects to the address of a host that accepts first, so that one which drops packets does not use up the time of the
 /// caller. The caller sets the time limit.
@@ -84,21 +83,6 @@ async fn race<T, F: Future<Output = io::Result<T>>>(
             Err(_) => {}
         }
     }
-}
-
-/// The settings of a client of HTTP/1.1. It capitalizes the names of headers, which small servers compare literally, and
-/// accepts the outdated forms of headers that Go accepts.
-pub fn http1() -> Builder {
-    let mut builder = Builder::new();
-
-    builder
-        .max_headers(HEADERS_MAX)
-        .max_buf_size(BUFFER_BYTES_MAX)
-        .title_case_headers(true);
-
-    builder.allow_obsolete_multiline_headers_in_responses(true);
-    builder.allow_spaces_after_header_name_in_responses(true);
-    builder
 }
 
 /// A TLS connection that the server may close without the alert `close_notify`, as Python's servers do. HTTP still detects a

@@ -250,7 +250,7 @@ impl TrackedConnection {
 
         let activity = self.0.activity.clone();
 
-        let waiting = tokio::spawn(async move {
+        let waiting = tasks::spawn(async move {
             while let Ok(left) = end.duration_since(SystemTime::now()) {
                 tokio::time::sleep(left.min(EXPIRY_CHECK)).await;
             }

@@ -307,7 +307,7 @@ impl SessionPeer<'_> {
 
 /// The work goes on to its end if the future is dropped.
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, SessionError> {
-    tokio::task::spawn_blocking(work)
+    tasks::spawn_blocking(work)
         .await
         .map_err(|error| SessionError::Stream(error.into()))
 }

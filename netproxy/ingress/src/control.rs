@@ -376,7 +376,7 @@ impl IngressController {
         let planner = self.planner.clone();
         let queued = queued.clone();
 
-        let planning = tokio::task::spawn_blocking(move || {
+        let planning = tasks::spawn_blocking(move || {
             let _turn = turn;
             planner.plan(&queued, &filled)
         });

@@ -142,7 +142,7 @@ async fn run(
 
     caches.listed().await;
     loader.catch_up(&proxy.table).await;
-    let _loading = AbortOnDropHandle::new(tokio::spawn(loader.run(proxy.table.clone())));
+    let _loading = AbortOnDropHandle::new(tasks::spawn(loader.run(proxy.table.clone())));
     let open = &mut serving.listeners;
     let mut sweeps = tokio::time::interval(pool::SWEEP);
 
@@ -165,7 +165,7 @@ async fn run(
             let serving =
                 async move { accept::serve(open_port(node_port).await, ranges, shared, address).await };
 
-            entry.or_insert_with(|| AbortOnDropHandle::new(tokio::spawn(serving)));
+            entry.or_insert_with(|| AbortOnDropHandle::new(tasks::spawn(serving)));
         }
 
         tokio::select! {

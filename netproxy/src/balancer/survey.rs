@@ -102,7 +102,7 @@ impl PoolSurvey {
 
 /// A server that runs without root cannot ask, and relies on the administrator's choice of the pool.
 async fn is_occupied(address: IpAddr) -> bool {
-    let asking = async { tokio::task::spawn_blocking(move || vip::is_answered(address)).await? };
+    let asking = async { tasks::spawn_blocking(move || vip::is_answered(address)).await? };
 
     match asking.await {
         Ok(false) => false,

@@ -425,7 +425,7 @@ async fn serve_udp(resolver: Arc<DnsResolver>, socket: Arc<UdpSocket>) {
             Some(None) => {}
             None => {
                 let socket = socket.clone();
-                tokio::spawn(async move { socket.send_to(&replying.await?, from).await.ok() });
+                tasks::spawn(async move { socket.send_to(&replying.await?, from).await.ok() });
             }
         }
 
@@ -451,7 +451,7 @@ async fn serve_tcp(resolver: Arc<DnsResolver>, listener: TcpListener) {
         let socket = TrackedStream::new(stream, &connection);
 
         // An error ends only this connection.
-        tokio::spawn(async move { serve_connection(&resolver, socket, &connection, from.ip()).await });
+        tasks::spawn(async move { serve_connection(&resolver, socket, &connection, from.ip()).await });
     }
 }
 

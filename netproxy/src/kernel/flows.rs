@@ -43,7 +43,7 @@ pub(crate) async fn delete_flows(valid: UdpBackends) {
 
     let deleting = async {
         let mut netfilter = Netlink::open(NETLINK_NETFILTER)?;
-        tokio::task::spawn_blocking(move || delete(&mut netfilter, &valid)).await?
+        tasks::spawn_blocking(move || delete(&mut netfilter, &valid)).await?
     };
 
     if let Err(error) = deleting.await {

@@ -169,7 +169,7 @@ impl ImageArchives {
             .spawn()
             .map_err(|error| format!("cannot run ctr: {error}"))?;
 
-        let copying = tokio::task::spawn_blocking(move || stream::copy(archive, &mut pipe));
+        let copying = tasks::spawn_blocking(move || stream::copy(archive, &mut pipe));
 
         let output = child
             .wait_with_output()

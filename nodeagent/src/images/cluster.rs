@@ -168,7 +168,7 @@ impl EnsureImageRequest<'_> {
 
         if let Ok(Some(image)) = runtime.image(pulled.0.clone()).await {
             let peers = Arc::clone(peers);
-            tokio::spawn(async move { peers.announce(&wanted, &offer, &image).await });
+            tasks::spawn(async move { peers.announce(&wanted, &offer, &image).await });
         }
 
         Ok(pulled)

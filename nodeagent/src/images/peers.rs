@@ -226,7 +226,7 @@ impl ImagePeers {
         let peers = Arc::clone(self);
         let image = image.clone();
 
-        tokio::spawn(async move {
+        tasks::spawn(async move {
             match peers.resolve(&wanted).await {
                 Some(offer) => peers.announce(&wanted, &offer, &image).await,
                 None => drop(peers.announced.lock().expect("no panic while held").remove(&key)),

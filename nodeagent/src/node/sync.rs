@@ -165,7 +165,7 @@ impl NodeTasks {
         let node = node.clone();
         let stop = stop.clone();
 
-        let task = tokio::spawn(async move {
+        let task = tasks::spawn(async move {
             let renewing = ::controller_runtime::panics::retrying("node-lease", || {
                 lease::run(
                     context.objects.client().clone(),

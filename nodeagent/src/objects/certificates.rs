@@ -228,7 +228,7 @@ impl PodCertificates {
         let key_type = projection.key_type.clone();
 
         let generated =
-            tokio::task::spawn_blocking(move || generate(&key_type).map_err(|error| error.to_string())).await;
+            tasks::spawn_blocking(move || generate(&key_type).map_err(|error| error.to_string())).await;
 
         let (key, stub) = generated
             .unwrap_or_else(|error| Err(error.to_string()))

@@ -79,7 +79,7 @@ impl TrustBundleCache {
         let cache = self.cache.get_or_init(|| {
             let cache = Cache::new();
 
-            tokio::spawn(cache.follow(
+            tasks::spawn(cache.follow(
                 self.client.clone(),
                 WatchSource::all(&BUNDLES),
                 self.shutdown.clone(),

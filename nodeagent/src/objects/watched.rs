@@ -225,7 +225,7 @@ impl<K: ConfigMapOrSecret> WatchedObjects<K> {
             let key = key.clone();
             let stopped = stop.clone();
             let follow = move || all.clone().follow(key.clone(), stopped.clone());
-            tokio::spawn(::controller_runtime::panics::retrying("object-watch", follow));
+            tasks::spawn(::controller_runtime::panics::retrying("object-watch", follow));
             entry.watch = Some(stop.drop_guard());
         }
 

@@ -24,7 +24,7 @@ pub async fn provide(runtime: &dyn ContainerRuntime) -> Result<(), String> {
             return Ok(());
         }
 
-        let archive = tokio::task::spawn_blocking(image)
+        let archive = tasks::spawn_blocking(image)
             .await
             .map_err(|error| error.to_string())??;
 

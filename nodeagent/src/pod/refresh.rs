@@ -62,7 +62,7 @@ impl VolumeRefresher {
             let stop = CancellationToken::new();
             self.running = Some(stop.clone().drop_guard());
 
-            tokio::spawn(panics::retrying("pod-volumes", move || {
+            tasks::spawn(panics::retrying("pod-volumes", move || {
                 let task = task.clone();
                 let stop = stop.clone();
 

@@ -450,7 +450,7 @@ impl Supervisor {
         let other = self.handles.insert(uid.clone(), handle);
         assert!(other.is_none(), "a pod has only one worker");
 
-        tokio::spawn(async move {
+        tasks::spawn(async move {
             if inputs.shutdown.run_until_cancelled(room).await.is_some() {
                 worker::run(inputs).await;
             }

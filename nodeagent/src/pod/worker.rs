@@ -149,7 +149,7 @@ async fn run_worker(inputs: PodWorkerInputs) {
     let (reports, receiver) = watch::channel(report);
     let client = inputs.context.objects.client().clone();
 
-    tokio::spawn(panics::retrying("pod-status", move || {
+    tasks::spawn(panics::retrying("pod-status", move || {
         report::run(client.clone(), Arc::clone(&pod), receiver.clone())
     }));
 
@@ -607,7 +607,7 @@ impl PodWorker {
             None
         };
 
-        let handle = tokio::spawn(panics::contained(
+        let handle = tasks::spawn(panics::contained(
             COMPONENT,
             spec::full_name(&pod),
             execute::run(pod_sync, plan.actions),

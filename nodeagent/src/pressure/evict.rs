@@ -379,7 +379,7 @@ impl Evictor<'_> {
                 .collect()
         };
 
-        tokio::task::spawn_blocking(read).await.unwrap_or_default()
+        tasks::spawn_blocking(read).await.unwrap_or_default()
     }
 
     /// Removes the containers and logs of pods that have ended.
@@ -397,8 +397,7 @@ impl Evictor<'_> {
             let context = Arc::clone(self.context);
 
             let _ =
-                tokio::task::spawn_blocking(move || cleanup::remove_logs(&context.options, spec::uid(&pod)))
-                    .await;
+                tasks::spawn_blocking(move || cleanup::remove_logs(&context.options, spec::uid(&pod))).await;
         }
     }
 

@@ -184,7 +184,7 @@ impl VolumeUsageMonitor<'_> {
         let path = Path::new(ROOT).join(place.files());
         let began = Instant::now();
         let count = move || disk::count(&path, u64::MAX).unwrap_or_else(|(counted, _)| counted);
-        let used = tokio::task::spawn_blocking(count).await.unwrap_or_default();
+        let used = tasks::spawn_blocking(count).await.unwrap_or_default();
         let took = began.elapsed();
         let answer = deleted::volume(self.context, &place.volume).await;
         let is_known = answer.is_ok();

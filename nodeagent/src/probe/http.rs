@@ -7,11 +7,12 @@ mod location;
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::body::Body;
 use bytes::Bytes;
-use http_body_util::{BodyExt, Empty};
+use dialer::Http1Client;
+use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper::header::{HeaderName, HeaderValue};
-use hyper_util::rt::TokioIo;
 use k8s_openapi::api::core::v1::{Container, HTTPGetAction};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
@@ -254,12 +255,9 @@ async fn exchange<S>(target: &HttpRequest, stream: S) -> Result<OpenResponse, Ht
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let (mut sender, connection) = dialer::http1()
-        .handshake(TokioIo::new(stream))
-        .await
-        .map_err(HttpSendError::Protocol)?;
-
-    let connection = AbortOnDropHandle::new(tokio::spawn(async move { drop(connection.await) }));
+    let Http1Client { mut sender, task } =
+        Http1Client::open(stream).await.map_err(HttpSendError::Protocol)?;
+    let connection = AbortOnDropHandle::new(task);
 
     let response = sender
         .send_request(request(target).map_err(HttpSendError::InvalidRequest)?)
@@ -292,9 +290,9 @@ async fn read(mut body: Incoming) -> Result<String, String> {
     Ok(String::from_utf8_lossy(&read).into_owned())
 }
 
-fn request(target: &HttpRequest) -> Result<hyper::Request<Empty<Bytes>>, String> {
+fn request(target: &HttpRequest) -> Result<hyper::Request<Body>, String> {
     let mut request = hyper::Request::get(&target.path)
-        .body(Empty::new())
+        .body(Body::empty())
         .map_err(|error| error.to_string())?;
 
     let headers = request.headers_mut();

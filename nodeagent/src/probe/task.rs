@@ -82,7 +82,7 @@ pub fn spawn(assignment: ProbeWorkerInputs) -> ProbeWorker {
     let start = move || run(assignment.clone(), Arc::clone(&hurried));
 
     ProbeWorker {
-        handle: tokio::spawn(::controller_runtime::panics::retrying("probe", start)),
+        handle: tasks::spawn(::controller_runtime::panics::retrying("probe", start)),
         pod,
         hurry,
     }

@@ -61,7 +61,7 @@ impl CriClient {
         let events = Arc::new(EventStreamState::default());
         let stop = CancellationToken::new();
 
-        tokio::spawn(
+        tasks::spawn(
             stop.clone()
                 .run_until_cancelled_owned(listen(channel.clone(), Arc::clone(&events))),
         );

@@ -31,7 +31,7 @@ pub async fn files(
     let path = path.map(|Path(path)| path).unwrap_or_default();
     let logs = agent.context.options.logs_dir.clone();
     let wanted = path.clone();
-    let search = tokio::task::spawn_blocking(move || find(logs.parent().unwrap_or(&logs), &wanted));
+    let search = tasks::spawn_blocking(move || find(logs.parent().unwrap_or(&logs), &wanted));
 
     match search.await.map_err(io::Error::other)? {
         Ok(PathContent::Folder(names)) => {

@@ -161,7 +161,7 @@ impl AgentServer {
                         router.clone(),
                     );
 
-                    tokio::spawn(shutdown.clone().run_until_cancelled_owned(serving));
+                    tasks::spawn(shutdown.clone().run_until_cancelled_owned(serving));
                 }
                 // Usually the process has no free file descriptor. Closing connections will free some.
                 Err(_) => tokio::time::sleep(Duration::from_millis(50)).await,

@@ -57,7 +57,7 @@ pub async fn logs(
 
     let (sender, receiver) = mpsc::channel(CHUNKS_MAX);
 
-    tokio::spawn(async move {
+    tasks::spawn(async move {
         let is_over = || !is_running(&entry, &id);
 
         if let Err(error) = send(path, options, is_over, sender.clone()).await {

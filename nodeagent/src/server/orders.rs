@@ -40,7 +40,7 @@ pub async fn take(State(agent): State<RunningAgent>, request: Request) -> Result
 
     let orders = Arc::clone(&agent.orders);
 
-    tokio::spawn(::controller_runtime::panics::contained(
+    tasks::spawn(::controller_runtime::panics::contained(
         "volume-order",
         "",
         async move {

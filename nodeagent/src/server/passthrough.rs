@@ -71,7 +71,7 @@ async fn accept(
 
     let response = switching(&headers);
 
-    tokio::spawn(async move {
+    tasks::spawn(async move {
         match hyper::upgrade::on(request).await {
             Ok(client) => serve(TokioIo::new(client), runtime).await,
             Err(error) => tracing::debug!(%error, "client disconnected before the upgrade"),

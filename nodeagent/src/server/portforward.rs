@@ -178,7 +178,7 @@ async fn carry(
 
             // The receiver exists until this function returns.
             let _ = messages.send(first).await;
-            tokio::spawn(websocket::carry_out(source, channel, protocol, messages.clone()));
+            tasks::spawn(websocket::carry_out(source, channel, protocol, messages.clone()));
         }
 
         inputs.push((channel, data.sink));
@@ -186,7 +186,7 @@ async fn carry(
 
     drop(messages);
     let (sink, mut source) = socket.split();
-    let writer = tokio::spawn(websocket::write(sink, outgoing));
+    let writer = tasks::spawn(websocket::write(sink, outgoing));
 
     while let Some(Ok(message)) = source.next().await {
         if !carry_in(protocol.read(message), &inputs).await? {

@@ -163,7 +163,7 @@ async fn resources(State(agent): State<RunningAgent>) -> Response {
 async fn measured(agent: RunningAgent, write: fn(&AgentMetrics, &mut MetricsPage)) -> Response {
     let metrics = agent.context.options.metrics.clone();
 
-    let written = tokio::task::spawn_blocking(move || {
+    let written = tasks::spawn_blocking(move || {
         let mut text = MetricsPage::default();
         write(&metrics, &mut text);
         text

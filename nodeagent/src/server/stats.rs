@@ -66,7 +66,7 @@ pub async fn summary(State(agent): State<RunningAgent>, query: AgentQuery) -> Re
         _ => Some(images(&context).await?),
     };
 
-    let read = tokio::task::spawn_blocking(move || {
+    let read = tasks::spawn_blocking(move || {
         let options = &context.options;
         let memory = context.facts.memory_bytes;
 
@@ -108,7 +108,7 @@ pub async fn write_volumes(agent: &RunningAgent, text: &mut MetricsPage) {
         let guard = agent.context.locks.lock("volume-stats").await;
 
         guard
-            .run_to_end(async { tokio::task::spawn_blocking(move || claims(&context, &pods)).await })
+            .run_to_end(async { tasks::spawn_blocking(move || claims(&context, &pods)).await })
             .await
     };
 

@@ -124,7 +124,7 @@ pub fn accept(request: Request, protocol: &str, serve: SocketHandler) -> Result<
 
     let answer = derive_accept_key(key.as_bytes());
 
-    tokio::spawn(async move {
+    tasks::spawn(async move {
         match hyper::upgrade::on(request).await {
             Ok(upgraded) => {
                 let config = WebSocketConfig::default()

@@ -39,7 +39,7 @@ pub async fn follow(
     };
 
     loop {
-        let work = tokio::task::spawn_blocking(move || {
+        let work = tasks::spawn_blocking(move || {
             let read = ::controller_runtime::panics::contain("static-pods", "", || folder.read());
 
             (

@@ -38,7 +38,7 @@ impl Files {
         let (sender, receiver) = watch::channel(None);
         let node = context.options.node_name.clone();
 
-        tokio::spawn(folder::follow(
+        tasks::spawn(folder::follow(
             path,
             node,
             context.pod_rules,

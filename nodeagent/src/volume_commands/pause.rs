@@ -102,7 +102,7 @@ impl PauseTarget {
                 .collect::<std::io::Result<Vec<_>>>()
         };
 
-        let found = tokio::task::spawn_blocking(search)
+        let found = tasks::spawn_blocking(search)
             .await?
             .map_err(VolumeCommandError::Pods)?;
 
@@ -140,7 +140,7 @@ impl VolumePause {
     pub(super) async fn begin(&mut self) -> Result<(), VolumeCommandError> {
         let (held, is_held) = oneshot::channel();
 
-        self.task = Some(tokio::spawn(run(
+        self.task = Some(tasks::spawn(run(
             self.subject.clone(),
             self.expects_hook,
             held,

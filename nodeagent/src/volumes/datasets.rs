@@ -103,7 +103,7 @@ impl FreezableMount {
             drop(self);
         };
 
-        let _ = tokio::task::spawn_blocking(thaw).await;
+        let _ = tasks::spawn_blocking(thaw).await;
     }
 }
 
@@ -464,9 +464,7 @@ impl DatasetLock<'_> {
             work(&directory)
         };
 
-        let ended = self
-            .guard
-            .run_to_end(async { tokio::task::spawn_blocking(work).await });
+        let ended = self.guard.run_to_end(async { tasks::spawn_blocking(work).await });
 
         ended
             .await
@@ -476,7 +474,7 @@ impl DatasetLock<'_> {
 
 /// The time after which no file of a dataset has changed. `None` if that is unknown.
 pub async fn last_change(opened: OpenDataset) -> Option<Timestamp> {
-    tokio::task::spawn_blocking(move || changed::walk(&opened.files))
+    tasks::spawn_blocking(move || changed::walk(&opened.files))
         .await
         .ok()
         .flatten()
@@ -606,7 +604,7 @@ pub fn has_image(place: &Dataset) -> bool {
 /// Why the disk with the volumes is missing, if it is.
 pub async fn missing_disk(shared: &AgentContext) -> Option<String> {
     let disk = shared.options.volume_disk.clone()?;
-    tokio::task::spawn_blocking(move || disk.0()).await.ok()?.err()
+    tasks::spawn_blocking(move || disk.0()).await.ok()?.err()
 }
 
 /// The space that the files of a dataset take at most, if that is known without reading them. Blocks briefly.

@@ -64,7 +64,7 @@ pub(super) async fn of_built_in(request: &VolumeSetupRequest<'_>, files: &Path) 
 
     let own = files.to_owned();
 
-    let shared = tokio::task::spawn_blocking(move || {
+    let shared = tasks::spawn_blocking(move || {
         if crate::selinux::knows_containers() {
             share(&own)
         } else {

@@ -198,7 +198,7 @@ pub async fn tear_down(shared: &AgentContext, pod_uid: &str) -> Result<(), Volum
 
     // The object of an evicted pod remains, but its space is needed. What is left is removed with the pod's directory.
     let scratch = volumes_dir(pod_dir, empty_dir::EmptyDirVolume.directory());
-    let _ = tokio::task::spawn_blocking(move || crate::tree::remove(&scratch)).await;
+    let _ = tasks::spawn_blocking(move || crate::tree::remove(&scratch)).await;
     Ok(())
 }
 

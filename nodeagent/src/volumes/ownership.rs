@@ -84,7 +84,7 @@ async fn apply_policy(path: &Path, pod: &Pod, files: Arc<AtomicU64>) -> io::Resu
         }
     };
 
-    tokio::task::spawn_blocking(change).await?
+    tasks::spawn_blocking(change).await?
 }
 
 /// Whether the pod has an fsGroup, or says that a container does not run as root.

@@ -330,7 +330,7 @@ impl BackupRunner {
         let mut working = kept
             .unwrap_or_else(|| BackupWriter::new(self.store.clone(), directory.clone(), self.known.clone()));
 
-        let stepping = tokio::task::spawn_blocking(move || {
+        let stepping = tasks::spawn_blocking(move || {
             let archived = working.step(BackupRetention { every, keep }, confirmed, is_last);
             (working, archived)
         });
@@ -379,7 +379,7 @@ impl QuorumCheck {
         let store = store.clone();
 
         let asking = self.0.get_or_insert_with(|| {
-            tokio::spawn(async move {
+            tasks::spawn(async move {
                 let asked = Timestamp::now();
                 store.linearizable().await.ok()?;
 

@@ -19,10 +19,9 @@ use std::time::Duration;
 use apiserver::signing::ServerNames;
 use apiserver::{AdvertisedAddresses, ApiServer, until_renewal};
 use controller_runtime::panics::retrying;
-use futures::FutureExt as _;
 use jiff::Timestamp;
 use raft_store::{MemberId, Store};
-use tokio::task::JoinSet;
+use tasks::TaskSet;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -94,24 +93,14 @@ impl EndpointAdvertiser {
     }
 
     /// Keeps the endpoints up to date while this member leads, until `stop`. `host` names a server without a node.
-    pub fn spawn(
-        self,
-        tasks: &mut JoinSet<()>,
-        api: &ApiServer,
-        host: Option<String>,
-        stop: &CancellationToken,
-    ) {
+    pub fn spawn(self, tasks: &mut TaskSet, api: &ApiServer, host: Option<String>, stop: &CancellationToken) {
         let api = api.clone();
         let stop = stop.clone();
         let user = access::UserInfo::authenticated(access::users::APISERVER, &[access::groups::MASTERS]);
         let client = client::local(&api, user, "kontiki", None);
 
         if let Some((from, to)) = self.moved {
-            tasks.spawn(
-                stop.clone()
-                    .run_until_cancelled_owned(moved::tell(client.clone(), from, to))
-                    .map(drop),
-            );
+            tasks.spawn_until(&stop, moved::tell(client.clone(), from, to));
         }
 
         let client = controller_runtime::Client::new(client);
@@ -123,7 +112,7 @@ impl EndpointAdvertiser {
                 authority::publish(client.clone(), pem.clone())
             });
 
-            tasks.spawn(stop.clone().run_until_cancelled_owned(publishing).map(drop));
+            tasks.spawn_until(&stop, publishing);
         }
 
         let store = self.store.clone();
@@ -133,9 +122,9 @@ impl EndpointAdvertiser {
             servers::publish(client.clone(), store.clone(), names.clone(), host.clone())
         });
 
-        tasks.spawn(stop.clone().run_until_cancelled_owned(publishing).map(drop));
+        tasks.spawn_until(&stop, publishing);
         let following = retrying("server-endpoints", move || self.clone().follow(api.clone()));
-        tasks.spawn(stop.run_until_cancelled_owned(following).map(drop));
+        tasks.spawn_until(&stop, following);
     }
 
     async fn follow(self, api: ApiServer) {

@@ -5,12 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use access::pki::{is_plausible, unverified};
+use axum::body::Body;
 use command::failure::{Failure, FailureCode, FailureContext};
+use dialer::Http1Client;
 use http::{Request, header};
-use http_body_util::Empty;
-use hyper::body::Bytes;
-use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
 use jiff::{SignedDuration, Timestamp, Unit};
 use rustls::pki_types::ServerName;
 use tokio_rustls::TlsConnector;
@@ -128,12 +126,11 @@ async fn date(server: &str) -> Result<Timestamp, BoxError> {
         .connect(name, tcp)
         .await?;
 
-    let (mut sender, connection) = http1::handshake(TokioIo::new(tls)).await?;
-    tokio::spawn(connection);
+    let mut sender = Http1Client::open(tls).await?.sender;
 
     let request = Request::get("/readyz")
         .header(header::HOST, SERVER_NAME)
-        .body(Empty::<Bytes>::new())?;
+        .body(Body::empty())?;
 
     let answer = sender.send_request(request).await?;
 

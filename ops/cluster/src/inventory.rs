@@ -362,7 +362,7 @@ impl CheckedDataDir {
             // It exists only at the first start.
             let _ = std::fs::remove_file(mark);
         } else if self.mark_founding().is_ok() {
-            tokio::spawn(async move { tokens.wait().await.map(|_| std::fs::remove_file(mark)).is_ok() });
+            tasks::spawn(async move { tokens.wait().await.map(|_| std::fs::remove_file(mark)).is_ok() });
         }
     }
 

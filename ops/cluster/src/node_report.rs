@@ -115,7 +115,7 @@ pub async fn keep(client: kube::Client, host: NodeReportSources) {
     loop {
         let agent_dir = host.agent_dir.clone();
 
-        let mut report = match tokio::task::spawn_blocking(move || sample(agent_dir.as_deref())).await {
+        let mut report = match tasks::spawn_blocking(move || sample(agent_dir.as_deref())).await {
             Ok(sampled) => sampled,
             Err(error) => {
                 return error

@@ -223,14 +223,14 @@ impl ClusterPeers {
 
         let logged = store.clone();
         let logging = retrying("peer-events", move || events::log(logged.clone()));
-        tokio::spawn(stop.clone().run_until_cancelled_owned(logging));
+        tasks::spawn(stop.clone().run_until_cancelled_owned(logging));
 
         // Only the pages and the status of a server use the contacts.
         if !self.is_witness() {
             let contacts = self.contacts.clone();
             let store = store.clone();
             let asking = async move { retrying("peer-contacts", || contacts.keep(&store)).await };
-            tokio::spawn(stop.clone().run_until_cancelled_owned(asking));
+            tasks::spawn(stop.clone().run_until_cancelled_owned(asking));
         }
 
         Ok(())
@@ -251,7 +251,7 @@ impl ClusterPeers {
         let served = store.clone();
         let stopping = stop.clone();
 
-        tokio::spawn(async move {
+        tasks::spawn(async move {
             let serving = restarting("peer-port", stopping, |stop| {
                 let listener = listener.try_clone();
                 let store = served.clone();

@@ -68,7 +68,7 @@ impl AcceptedToken {
         let issuer = InvitationIssuer::read(self.current(), dir).map_err(RedeemError::ReadIssuer)?;
 
         // A client that disconnects between the two writes would end the token.
-        let redeemed = tokio::spawn(async move { issuer.redeem(&client, &token, claimant.as_deref()).await });
+        let redeemed = tasks::spawn(async move { issuer.redeem(&client, &token, claimant.as_deref()).await });
 
         redeemed
             .await

@@ -8,12 +8,10 @@ use std::sync::{Arc, Mutex, MutexGuard, RwLock};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use axum::body::Body;
+use dialer::{Http1Client, Http1Sender};
 use http::{Request, StatusCode};
-use http_body_util::Empty;
-use hyper::body::Bytes;
-use hyper::client::conn::http1;
 use hyper_util::client::legacy::connect::{Connected, Connection};
-use hyper_util::rt::TokioIo;
 use k8s::k8s_openapi::api::core::v1::Endpoints;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
@@ -212,16 +210,12 @@ impl ServerPool {
             .filter(|(known, sender)| known == address && !sender.is_closed())
         {
             Some((_, sender)) => sender,
-            None => {
-                let (sender, connection) = http1::handshake(TokioIo::new(self.dial(address).await?)).await?;
-                tokio::spawn(connection);
-                sender
-            }
+            None => Http1Client::open(self.dial(address).await?).await?.sender,
         };
 
         let request = Request::get("/readyz").header(http::header::HOST, SERVER_NAME);
         sender.ready().await?;
-        let answer = sender.send_request(request.body(Empty::<Bytes>::new())?).await?;
+        let answer = sender.send_request(request.body(Body::empty())?).await?;
         let status = answer.status();
 
         // The connection can be used again after the body was read.
@@ -292,7 +286,7 @@ impl ServerPool {
 }
 
 /// The connection of a probe, with the address of its server.
-pub(crate) type ProbeConnection = Option<(String, http1::SendRequest<Empty<Bytes>>)>;
+pub(crate) type ProbeConnection = Option<(String, Http1Sender)>;
 
 /// What a server answers to a probe, from the best to the worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

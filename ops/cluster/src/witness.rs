@@ -170,7 +170,7 @@ impl Witness {
         data_dir::note_version(&self.dir);
         let checks = C::new(store.clone(), self.dir.clone(), self.name.clone(), &self.peers);
         let answering = answer(store.summaries().requests(), checks, self.credentials.clone());
-        tokio::spawn(stop.clone().run_until_cancelled_owned(answering.boxed()));
+        tasks::spawn(stop.clone().run_until_cancelled_owned(answering.boxed()));
         self.peers.serve(store, stop)?;
         self.peers.admitted(store).await?;
 
@@ -245,7 +245,7 @@ async fn answer(
         } else {
             let credentials = credentials.clone();
 
-            let taking = tokio::task::spawn_blocking(move || {
+            let taking = tasks::spawn_blocking(move || {
                 let grant = serde_json::from_slice(&message).ok()?;
                 let mut credentials = credentials.lock().unwrap_or_else(PoisonError::into_inner);
                 serde_json::to_vec(&credentials.take(&grant, jiff::Timestamp::now())).ok()

@@ -477,7 +477,7 @@ async fn list(backups: &ImageBackups) -> Result<Option<StoredBlobs>, Failure> {
 pub(crate) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Failure> + Send + 'static,
 ) -> Result<T, Failure> {
-    tokio::task::spawn_blocking(work)
+    tasks::spawn_blocking(work)
         .await
         .step("the access to the backups was interrupted")?
 }

@@ -256,7 +256,7 @@ async fn send_blob(
     let read_error = Arc::new(OnceLock::new());
 
     let pieces = stream::try_unfold(blob.content.open().step(&unreadable)?, async |mut content| {
-        let reading = tokio::task::spawn_blocking(move || {
+        let reading = tasks::spawn_blocking(move || {
             let mut piece = Vec::with_capacity(PIECE_BYTES as usize);
             content.by_ref().take(PIECE_BYTES).read_to_end(&mut piece)?;
             io::Result::Ok((!piece.is_empty()).then(|| (Bytes::from(piece), content)))

@@ -164,7 +164,7 @@ fn balance(cluster: &ClusterLayout) -> Result<(), Failure> {
         let backends = Arc::new(BalancerBackends::new(cluster.clone()));
         let stop = CancellationToken::new();
         let api = tokio::net::TcpListener::from_std(api).step("cannot listen for API requests")?;
-        tokio::spawn(serve_api(api, backends.clone()));
+        tasks::spawn(serve_api(api, backends.clone()));
 
         let forwarding = async {
             let access = Arc::new(administration(cluster).await);
@@ -248,7 +248,7 @@ async fn serve_api(listener: tokio::net::TcpListener, backends: Arc<BalancerBack
                     continue;
                 };
 
-                tokio::spawn(forward_api(
+                tasks::spawn(forward_api(
                     TrackedStream::new(client, &connection),
                     backends.clone(),
                 ));

@@ -143,7 +143,7 @@ impl VolumeOpsContext {
         let known = KnownDirectory::new(Some(&self.server_dir));
         let destination = destination.to_owned();
 
-        tokio::task::spawn_blocking(move || known.check(&destination))
+        tasks::spawn_blocking(move || known.check(&destination))
             .await
             .step("cannot check the destination")?
     }

@@ -118,7 +118,7 @@ pub(crate) fn begin(
     let (sender, outgoing) = mpsc::channel(WAITING_MAX);
     let (incoming, frames) = mpsc::channel(WAITING_MAX);
 
-    let relay = tokio::spawn(async move {
+    let relay = tasks::spawn(async move {
         let (from, to) = tokio::io::split(stream);
 
         // After a failed write, the reason of the node may still arrive.

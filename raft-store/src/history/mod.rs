@@ -245,7 +245,7 @@ impl History {
     /// Follows the state and writes its changes. Never returns.
     pub(crate) async fn keep(self: Arc<Self>) {
         let mut applied = self.shared.applied();
-        let mut writing = None::<tokio::task::JoinHandle<()>>;
+        let mut writing = None::<tasks::BlockingWork<()>>;
         let mut tidied = tokio::time::Instant::now();
 
         loop {
@@ -258,7 +258,7 @@ impl History {
             if (is_full || tidied.elapsed() >= age) && writing.as_ref().is_none_or(|task| task.is_finished())
             {
                 let history = self.clone();
-                writing = Some(tokio::task::spawn_blocking(move || history.write()));
+                writing = Some(tasks::spawn_blocking(move || history.write()));
                 tidied = tokio::time::Instant::now();
             }
         }
@@ -272,7 +272,7 @@ impl History {
 
         let history = self.clone();
 
-        let closing = tokio::task::spawn_blocking(move || {
+        let closing = tasks::spawn_blocking(move || {
             let is_compacted =
                 history.look().0.recent_from.revision < history.shared.state().history().oldest();
             let is_behind = history.inventory().is_behind;

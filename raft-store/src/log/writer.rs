@@ -89,9 +89,9 @@ impl LogWriter {
         let (sender, receiver) = mpsc::unbounded_channel();
 
         let handle = match committer.backend.pause() {
-            Some(_) => tokio::spawn(run_paused(committer, receiver, alarm)),
+            Some(_) => tasks::spawn(run_paused(committer, receiver, alarm)),
             None if committer.backend.is_inline() => return Self::Inline(Mutex::new(committer)),
-            None => tokio::spawn(run(committer, receiver, own_thread, alarm)),
+            None => tasks::spawn(run(committer, receiver, own_thread, alarm)),
         };
 
         Self::Task(Mutex::new(Some(LogWriterTask { sender, handle })))
@@ -226,7 +226,7 @@ async fn run(
         (committer, took) = match if is_quick {
             Ok(serve())
         } else {
-            tokio::task::spawn_blocking(serve).await
+            tasks::spawn_blocking(serve).await
         } {
             Ok(served) => served,
             Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),

@@ -264,9 +264,7 @@ impl RaftStateMachine<TypeConfig> for Applier {
         };
 
         let contents = if self.snapshots.waits() {
-            tokio::task::spawn_blocking(install)
-                .await
-                .map_err(io::Error::other)??
+            tasks::spawn_blocking(install).await.map_err(io::Error::other)??
         } else {
             install()?
         };

@@ -694,9 +694,8 @@ async fn open_log(
     let opened = if backend.is_inline() {
         LogStore::open(backend, held, has_own_thread, alarm, raft_metrics)
     } else {
-        let opening = tokio::task::spawn_blocking(move || {
-            LogStore::open(backend, held, has_own_thread, alarm, raft_metrics)
-        });
+        let opening =
+            tasks::spawn_blocking(move || LogStore::open(backend, held, has_own_thread, alarm, raft_metrics));
 
         opening.await.expect("loading does not panic and is not aborted")
     };

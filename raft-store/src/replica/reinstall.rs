@@ -83,7 +83,7 @@ impl Member {
         };
 
         let taken = if waits {
-            tokio::task::spawn_blocking(take)
+            tasks::spawn_blocking(take)
                 .await
                 .map_err(FetchStateError::InstallTask)?
         } else {

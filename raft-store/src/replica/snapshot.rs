@@ -424,7 +424,7 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
                 snapshots.save(&contents)
             };
 
-            let save = tokio::task::spawn_blocking(save);
+            let save = tasks::spawn_blocking(save);
             save.await.map_err(io::Error::other)??
         } else {
             snapshots.save(&contents)?

@@ -200,7 +200,7 @@ impl VolumeRepositories<'_> {
             let backup = backup.clone();
             let failure = verified.as_ref().err().cloned();
 
-            tokio::task::spawn_blocking(move || notes.record(VerifiedPart::Data, &backup, failure.as_ref()))
+            tasks::spawn_blocking(move || notes.record(VerifiedPart::Data, &backup, failure.as_ref()))
                 .await
                 .step("cannot record the result of the verification")?;
         }

@@ -46,7 +46,7 @@ impl CheckClusterArgs {
             let cancel = stop.clone();
             let mut hangup = signal(SignalKind::hangup()).step("cannot wait for SIGHUP")?;
 
-            tokio::spawn(async move {
+            tasks::spawn(async move {
                 tokio::select! {
                     _ = ended => cancel.cancel(),
                     _ = hangup.recv() => cancel.cancel(),

@@ -5,14 +5,13 @@ use std::path::Path;
 use std::sync::Arc;
 
 use controller_runtime::panics::retrying;
-use futures::FutureExt as _;
 use kontiki_cluster::config::cluster::ClusterSettings;
 use kontiki_cluster::config::features::OptionalComponent;
 use kontiki_cluster::node_report;
 use netproxy::ProxyMode;
 use netproxy::host::{HostNetwork, NetworkReadiness, NetworkRequirements, PodBridge};
 use netproxy::model::IpRange;
-use tokio::task::JoinSet;
+use tasks::TaskSet;
 use tokio_util::sync::CancellationToken;
 
 use super::{NodeClients, NodeConfig};
@@ -26,7 +25,7 @@ const CNI_FILE: &str = "10-kontiki.conflist";
 
 /// Has to be called before the node agent starts. Returns where the routes and the service proxy report their faults.
 pub(super) fn spawn(
-    tasks: &mut JoinSet<()>,
+    tasks: &mut TaskSet,
     clients: &NodeClients,
     (node, cluster): (&NodeConfig, &ClusterSettings),
     options: &mut nodeagent::AgentOptions,
@@ -77,11 +76,7 @@ pub(super) fn spawn(
         )
     };
 
-    tasks.spawn(
-        stop.clone()
-            .run_until_cancelled_owned(retrying("host-network", keep))
-            .map(drop),
-    );
+    tasks.spawn_until(stop, retrying("host-network", keep));
 
     Some(verdict)
 }
@@ -123,7 +118,7 @@ fn free_unrecorded_addresses(network: &Path) {
 
 /// Starts the report of the host in its Node object. It does not depend on the node agent, which waits for its runtime.
 pub(super) fn spawn_report(
-    tasks: &mut JoinSet<()>,
+    tasks: &mut TaskSet,
     clients: &NodeClients,
     (node, metrics): (&NodeConfig, &MetricsByComponent),
     stop: &CancellationToken,
@@ -139,9 +134,5 @@ pub(super) fn spawn_report(
     let client = clients.agent.clone();
     let keep = move || node_report::keep(client.clone(), host.clone());
 
-    tasks.spawn(
-        stop.clone()
-            .run_until_cancelled_owned(retrying("host-report", keep))
-            .map(drop),
-    );
+    tasks.spawn_until(stop, retrying("host-report", keep));
 }

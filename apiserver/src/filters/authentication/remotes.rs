@@ -124,7 +124,7 @@ impl ExternalAuthenticators {
             let issuer = issuer.clone();
             let stopping = stopping.clone();
 
-            tokio::spawn(panics::retrying("oidc", move || {
+            tasks::spawn(panics::retrying("oidc", move || {
                 issuer.clone().run(stopping.clone())
             }));
         }

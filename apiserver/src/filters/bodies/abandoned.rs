@@ -26,7 +26,7 @@ pub(crate) async fn watched<T: Send + 'static>(
 ) -> Option<T> {
     let is_abandoned = SetOnDrop(Arc::default());
 
-    AbortOnDropHandle::new(tokio::spawn(IS_ABANDONED.scope(is_abandoned.0.clone(), request)))
+    AbortOnDropHandle::new(tasks::spawn(IS_ABANDONED.scope(is_abandoned.0.clone(), request)))
         .await
         .ok()
 }

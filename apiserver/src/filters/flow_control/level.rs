@@ -232,7 +232,7 @@ fn start_timer(level: &Arc<PriorityLevel>, due: Option<Duration>, clock: &Arc<dy
     let level = level.clone();
     let clock = clock.clone();
 
-    tokio::spawn(async move {
+    tasks::spawn(async move {
         let bounded = level
             .limited
             .as_ref()

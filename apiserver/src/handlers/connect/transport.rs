@@ -11,10 +11,10 @@ use crate::resources::status::{ApiError, ApiResult};
 use crate::state::record::ConnectionRecord;
 use access::pki::connect_error;
 use axum::body::Body;
+use dialer::{Http1Client, Http1Sender};
 use http::header::{AUTHORIZATION, CONNECTION, COOKIE, HOST, HeaderName, HeaderValue, LOCATION, UPGRADE};
 use http::{HeaderMap, Request, Response, StatusCode};
 use hyper::body::Incoming;
-use hyper::client::conn::http1::SendRequest;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use rustls::pki_types::ServerName;
@@ -78,7 +78,7 @@ impl AgentConnectors {
         Ok(tunnelled(client, answer))
     }
 
-    async fn dial(&self, location: &StreamLocation) -> Result<SendRequest<Body>, BackendUnreachable> {
+    async fn dial(&self, location: &StreamLocation) -> Result<Http1Sender, BackendUnreachable> {
         let stream = self.connect(location).await?;
 
         let connector = match (location.security, &self.verified) {
@@ -100,7 +100,7 @@ impl AgentConnectors {
         &self,
         location: &StreamLocation,
         node: &str,
-    ) -> Result<SendRequest<Body>, BackendUnreachable> {
+    ) -> Result<Http1Sender, BackendUnreachable> {
         let connector = self
             .verified
             .as_ref()
@@ -190,7 +190,7 @@ pub(super) fn tunnelled(client: Option<OnUpgrade>, mut answer: Response<Incoming
     if let Some(client) = client {
         let kept = record.clone();
 
-        tokio::spawn(panics::contained("request", "tunnel", async move {
+        tasks::spawn(panics::contained("request", "tunnel", async move {
             let _kept = kept;
 
             let (Ok(client), Ok(agent)) = tokio::join!(client, agent) else {
@@ -222,10 +222,8 @@ pub(super) fn unreachable(why: &str) -> ApiError {
 
 async fn handshake<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
     stream: S,
-) -> Result<SendRequest<Body>, BackendUnreachable> {
-    let (sender, connection) = dialer::http1().handshake(TokioIo::new(stream)).await?;
-    tokio::spawn(connection.with_upgrades());
-    Ok(sender)
+) -> Result<Http1Sender, BackendUnreachable> {
+    Ok(Http1Client::open(stream).await?.sender)
 }
 
 /// The host that the client requested; empty if it named none.

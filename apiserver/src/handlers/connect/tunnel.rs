@@ -10,6 +10,7 @@ use crate::resources::encoding::reply::{self, ApiResponse};
 use crate::state::ApiServerState;
 use access::{UserInfo, groups, users};
 use axum::body::Body;
+use dialer::Http1Client;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
@@ -93,7 +94,7 @@ pub(crate) fn page(
     }
 
     let holding = hold(server.clone(), node, upgrade, link.connection.clone());
-    tokio::spawn(panics::contained("request", "tunnel", holding));
+    tasks::spawn(panics::contained("request", "tunnel", holding));
     answer(upgraded(), user)
 }
 
@@ -145,7 +146,7 @@ async fn relay(server: Arc<ApiServerState>, node: String, upgrade: OnUpgrade) ->
         Err(TunnelStreamError::Refused) => return reply::empty(502),
     };
 
-    tokio::spawn(panics::contained("request", "tunnel", async move {
+    tasks::spawn(panics::contained("request", "tunnel", async move {
         let Ok(other) = upgrade.await else { return };
         listener::relay(TokioIo::new(other), stream).await;
     }));
@@ -240,11 +241,7 @@ pub(super) async fn send_to_server(
     let name = ServerName::try_from(SERVER_NAME).expect("a valid name");
     let stream = agents.verified.as_ref()?.connect(name, stream).await.ok()?;
 
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
-        .await
-        .ok()?;
-
-    tokio::spawn(connection.with_upgrades());
+    let mut sender = Http1Client::open(stream).await.ok()?.sender;
 
     sender
         .send_request(request.header(HOST, SERVER_NAME).body(Body::empty()).ok()?)

@@ -28,7 +28,7 @@ pub(super) fn begin(server: &Arc<ApiServerState>, definitions: &mut DefinitionIn
         if definitions.cleaned.insert(name.clone()) {
             let server = server.clone();
 
-            tokio::spawn(panics::retrying(super::definitions::COMPONENT, move || {
+            tasks::spawn(panics::retrying(super::definitions::COMPONENT, move || {
                 run(server.clone(), name.clone())
             }));
         }

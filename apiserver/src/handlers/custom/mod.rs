@@ -117,7 +117,7 @@ async fn catalog_with(server: &ApiServerState, name: &str) -> Arc<Catalog> {
 /// Adds all custom resources to the catalog, and starts to follow the definitions.
 pub(crate) fn start(server: &Arc<ApiServerState>) {
     let definitions = load(server, DefinitionIndex::default());
-    tokio::spawn(run(server.clone(), definitions));
+    tasks::spawn(run(server.clone(), definitions));
 }
 
 /// Adds all custom resources to the catalog of a server whose store does not change.

@@ -142,7 +142,7 @@ async fn metrics(Extension(context): Extension<RequestContext>) -> ApiResponse {
     let name = component.clone();
 
     // The page of the containers reads several files for each of them.
-    let written = tokio::task::spawn_blocking(move || metrics::page(&server, &name));
+    let written = tasks::spawn_blocking(move || metrics::page(&server, &name));
 
     match written.await.unwrap_or_default() {
         Some(text) => reply::bytes(200, METRICS_TYPE, text),

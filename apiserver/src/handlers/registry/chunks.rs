@@ -112,7 +112,7 @@ pub(super) async fn list(
 
     let (outlet, pieces) = context.outlet();
 
-    tokio::spawn(async move {
+    tasks::spawn(async move {
         let is_complete = panics::contained("request", "list", chunks.send(&outlet)).await;
         drop(chunks);
 

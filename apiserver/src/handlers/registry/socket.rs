@@ -106,7 +106,7 @@ fn open<F: Future<Output = ()> + Send>(
     let record = ConnectionRecord::default();
     let kept = record.clone();
 
-    tokio::spawn(panics::contained("request", "websocket", async move {
+    tasks::spawn(panics::contained("request", "websocket", async move {
         let _kept = kept;
         let Ok(connection) = upgrade.await else { return };
 

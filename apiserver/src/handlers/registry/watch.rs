@@ -100,7 +100,7 @@ pub(super) async fn watch(context: &RequestContext, kind: &Arc<ServedKind>) -> A
         ResponseSender::inline(send)
     } else {
         let (outlet, receiver) = context.outlet();
-        tokio::spawn(send(outlet));
+        tasks::spawn(send(outlet));
 
         if let Some(upgrade) = &context.upgrade {
             return Ok(socket::serve(

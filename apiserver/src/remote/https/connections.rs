@@ -3,13 +3,13 @@
 use super::{HttpsError, failed};
 use crate::remote::proxy::{EgressRoute, EgressStream};
 use access::pki::connect_error;
+use axum::body::Body;
 use bytes::Bytes;
+use dialer::{Http1Client, Http1Sender};
 use http::{Request, Response};
 use http_body_util::Full;
 use http_body_util::combinators::UnsyncBoxBody;
 use hyper::body::Incoming;
-use hyper::client::conn::http1::SendRequest;
-use hyper_util::rt::TokioIo;
 use rustls::pki_types::ServerName;
 use std::error::Error as _;
 use std::io::ErrorKind;
@@ -23,8 +23,6 @@ use tokio_rustls::TlsConnector;
 const IDLE_MAX: usize = 16;
 /// Time after which a connection is not used again, as in Go. A load balancer may have forgotten it.
 const IDLE_TIME_MAX: Duration = Duration::from_secs(90);
-
-type HttpSender = SendRequest<Full<Bytes>>;
 
 /// Clones share the open connections.
 #[derive(Clone)]
@@ -46,7 +44,7 @@ pub(super) struct DialTarget {
 
 struct IdleConnection {
     destination: DialTarget,
-    sender: HttpSender,
+    sender: Http1Sender,
     since: Instant,
 }
 
@@ -90,7 +88,7 @@ impl HttpsPool {
         let mut sender = handshake(self.connect(destination).await?).await?;
 
         sender
-            .send_request(request)
+            .send_request(request.map(Body::new))
             .await
             .map_err(|error| unanswered(&error))
     }
@@ -100,14 +98,16 @@ impl HttpsPool {
     async fn exchange(
         &self,
         destination: &DialTarget,
-        mut request: Request<Full<Bytes>>,
-    ) -> Result<(HttpSender, Response<Incoming>), HttpsError> {
-        while let Some(mut sender) = self.kept(destination) {
-            let copy = request.method().is_safe().then(|| request.clone());
+        request: Request<Full<Bytes>>,
+    ) -> Result<(Http1Sender, Response<Incoming>), HttpsError> {
+        let repeatable = request.method().is_safe().then(|| request.clone());
+        let copy = || Some(repeatable.clone()?.map(Body::new));
+        let mut request = request.map(Body::new);
 
+        while let Some(mut sender) = self.kept(destination) {
             match sender.try_send_request(request).await {
                 Ok(answer) => return Ok((sender, answer)),
-                Err(mut error) => match error.take_message().or(copy) {
+                Err(mut error) => match error.take_message().or_else(copy) {
                     Some(again) => request = again,
                     None => return Err(unanswered(&error.into_error())),
                 },
@@ -144,7 +144,7 @@ impl HttpsPool {
     }
 
     /// Takes a connection that is still open.
-    fn kept(&self, destination: &DialTarget) -> Option<HttpSender> {
+    fn kept(&self, destination: &DialTarget) -> Option<Http1Sender> {
         let mut idle = self.idle.as_ref()?.lock().unwrap_or_else(PoisonError::into_inner);
         idle.retain(|one| !one.sender.is_closed() && one.since.elapsed() < IDLE_TIME_MAX);
 
@@ -167,17 +167,9 @@ impl HttpsPool {
     }
 }
 
-async fn handshake<B>(stream: Box<dyn EgressStream>) -> Result<SendRequest<B>, HttpsError>
-where
-    B: hyper::body::Body<Data = Bytes> + Send + 'static,
-    B::Error: Into<tower::BoxError>,
-{
-    let handshake = dialer::http1().handshake(TokioIo::new(stream)).await;
-    let (sender, connection) = handshake.map_err(|error| failed(&error))?;
-
-    // The task ends when the connection is closed, or its sender is dropped.
-    tokio::spawn(connection);
-    Ok(sender)
+async fn handshake(stream: Box<dyn EgressStream>) -> Result<Http1Sender, HttpsError> {
+    let opened = Http1Client::open(stream).await;
+    Ok(opened.map_err(|error| failed(&error))?.sender)
 }
 
 fn is_lost(error: &std::io::Error) -> bool {
@@ -200,9 +192,8 @@ fn unsecured(error: &std::io::Error) -> HttpsError {
 
 /// The text of hyper's error lacks its cause.
 pub(super) fn unanswered(error: &hyper::Error) -> HttpsError {
-    let cause = error
-        .source()
-        .and_then(|cause| cause.downcast_ref::<std::io::Error>());
+    let cause = std::iter::successors(error.source(), |&cause| cause.source())
+        .find_map(|cause| cause.downcast_ref::<std::io::Error>());
 
     let text = cause.map_or_else(|| error.to_string(), |cause| format!("{error}: {cause}"));
 
@@ -232,8 +223,7 @@ mod tests {
         ));
 
         let (near, mut far) = tokio::io::duplex(1024);
-        let (mut sender, connection) = dialer::http1().handshake(TokioIo::new(near)).await.unwrap();
-        tokio::spawn(connection);
+        let mut sender = Http1Client::open(near).await.unwrap().sender;
 
         let answering = async {
             far.read_u8().await.unwrap();
@@ -243,7 +233,7 @@ mod tests {
                 .unwrap();
         };
 
-        let (answer, ()) = tokio::join!(sender.send_request(Request::new(String::new())), answering);
+        let (answer, ()) = tokio::join!(sender.send_request(Request::new(Body::empty())), answering);
         drop(far);
         let error = answer.unwrap().into_body().collect().await.unwrap_err();
         assert!(matches!(unanswered(&error), HttpsError::Lost(_)), "{error:?}");
@@ -264,8 +254,7 @@ mod tests {
             ("HEAD", "", "", false),
         ] {
             let (near, mut far) = tokio::io::duplex(64 << 10);
-            let (mut sender, connection) = dialer::http1().handshake(TokioIo::new(near)).await.unwrap();
-            tokio::spawn(connection);
+            let mut sender = Http1Client::open(near).await.unwrap().sender;
 
             let answering = async {
                 far.read_u8().await.unwrap();
@@ -277,7 +266,7 @@ mod tests {
 
             let request = http::Request::builder()
                 .method(method)
-                .body(String::new())
+                .body(Body::empty())
                 .unwrap();
 
             let (answer, ()) = tokio::join!(sender.send_request(request), answering);

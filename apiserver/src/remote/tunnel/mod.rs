@@ -120,7 +120,7 @@ async fn connect_stream(request: Request<Incoming>, agent: SocketAddr) -> Status
     // This fails only if the agent has closed the connection, which the first read reports.
     let _ = agent.set_nodelay(true);
 
-    tokio::spawn(async move {
+    tasks::spawn(async move {
         let Ok(stream) = hyper::upgrade::on(request).await else {
             return;
         };

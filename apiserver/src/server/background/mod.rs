@@ -73,5 +73,5 @@ fn spawn<F: Future<Output = ()> + Send + 'static>(
     run: fn(Arc<ApiServerState>) -> F,
 ) {
     let server = server.clone();
-    tokio::spawn(panics::retrying(name, move || run(server.clone())));
+    tasks::spawn(panics::retrying(name, move || run(server.clone())));
 }

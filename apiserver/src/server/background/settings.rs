@@ -45,7 +45,7 @@ pub(crate) async fn run(server: Arc<ApiServerState>) {
 
         if std::mem::replace(&mut prepared, gates) != gates {
             let server = server.clone();
-            tokio::spawn(panics::retrying("settings", move || prepare(server.clone())));
+            tasks::spawn(panics::retrying("settings", move || prepare(server.clone())));
         }
 
         let Ok(mut watcher) = watcher else { continue };

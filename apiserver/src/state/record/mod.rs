@@ -576,7 +576,7 @@ fn for_a_time(granted: SeatGuard) -> impl Unpin + Send {
     let kept = Arc::new(Mutex::new(Some(granted)));
     let seats = Arc::downgrade(&kept);
 
-    let releasing = tokio::spawn(async move {
+    let releasing = tasks::spawn(async move {
         tokio::time::sleep(SENDING_SEATS_MAX).await;
         drop(seats.upgrade().and_then(|seats| seats.lock().ok()?.take()));
     });

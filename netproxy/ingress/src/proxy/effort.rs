@@ -74,7 +74,7 @@ impl<'a> WorkBudget<'a> {
         let gone = CancellationToken::new();
         let _request = gone.clone().drop_guard();
 
-        let working = tokio::task::spawn_blocking(move || {
+        let working = tasks::spawn_blocking(move || {
             let _turn = turn;
             let is_gone = || gone.is_cancelled();
             let mut budget = MatchBudget::new(left, POOLED_MAX.1).cancelled_by(&is_gone);

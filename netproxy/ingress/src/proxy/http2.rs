@@ -46,7 +46,7 @@ struct Http2ResponseBody<F: FnOnce(Http2Connection)> {
 
 impl<F: Future<Output: Send> + Send + 'static> hyper::rt::Executor<F> for Tasks {
     fn execute(&self, task: F) {
-        tokio::spawn(self.0.clone().run_until_cancelled_owned(task));
+        tasks::spawn(self.0.clone().run_until_cancelled_owned(task));
     }
 }
 

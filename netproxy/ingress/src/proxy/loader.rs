@@ -99,7 +99,7 @@ async fn load(table: Arc<RoutingTable>, (name, versions): (String, SecretVersion
     };
 
     // It fails only while the runtime shuts down.
-    let _ = tokio::task::spawn_blocking(replace).await;
+    let _ = tasks::spawn_blocking(replace).await;
 }
 
 #[cfg(test)]

@@ -59,7 +59,7 @@ impl ExternalResolver {
         let key = (namespace.clone(), host.clone());
 
         let start = || {
-            let task = tokio::spawn(look_up(self.semaphore.clone(), key.clone(), self.is_allowed));
+            let task = tasks::spawn(look_up(self.semaphore.clone(), key.clone(), self.is_allowed));
 
             (
                 Instant::now(),
@@ -88,7 +88,7 @@ async fn look_up(
 ) -> Arc<[IpAddr]> {
     let _turn = semaphore.take(&namespace, Ipv6Addr::UNSPECIFIED.into()).await;
 
-    let resolving = tokio::task::spawn_blocking(move || {
+    let resolving = tasks::spawn_blocking(move || {
         let found = (host.as_str(), 0).to_socket_addrs();
 
         let error = found

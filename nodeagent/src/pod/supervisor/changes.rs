@@ -42,7 +42,7 @@ pub type RuntimeStates<'a> = BTreeSet<(&'a str, RuntimeContainerState)>;
 pub fn follow(context: Arc<AgentContext>, shutdown: CancellationToken) -> mpsc::Receiver<RuntimeChange> {
     let (sender, receiver) = mpsc::channel(1);
 
-    tokio::spawn(panics::retrying("runtime-list", move || {
+    tasks::spawn(panics::retrying("runtime-list", move || {
         let context = Arc::clone(&context);
         let sender = sender.clone();
         let shutdown = shutdown.clone();
@@ -64,7 +64,7 @@ async fn report_ends(context: &AgentContext, sender: &mpsc::Sender<RuntimeChange
         let id = context.runtime.ended().await;
         let sender = sender.clone();
 
-        tokio::spawn(async move {
+        tasks::spawn(async move {
             for pause in PAUSES {
                 tokio::time::sleep(pause).await;
 

@@ -26,7 +26,7 @@ fn when_stopped(mut observation: watch::Receiver<PodObservation>) -> Cancellatio
     let stopped = CancellationToken::new();
     let guard = stopped.clone().drop_guard();
 
-    tokio::spawn(async move {
+    tasks::spawn(async move {
         let has_stopped =
             |one: &PodObservation| spec::is_final(&one.status) && one.observed.running().next().is_none();
 

@@ -96,7 +96,7 @@ impl SpdySession {
 
         let incoming = IncomingStreams::default();
 
-        let reader = tokio::spawn({
+        let reader = tasks::spawn({
             let writer = Arc::clone(&writer);
             let incoming = Arc::clone(&incoming);
 

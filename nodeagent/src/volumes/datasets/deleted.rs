@@ -233,7 +233,7 @@ pub async fn patch_node(shared: &AgentContext, metadata: Value) -> io::Result<()
 pub(super) async fn on_disk<T: Send + 'static>(
     work: impl FnOnce(VolumeRoot<'_>) -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
-    tokio::task::spawn_blocking(move || work(VolumeRoot(Path::new(ROOT)))).await?
+    tasks::spawn_blocking(move || work(VolumeRoot(Path::new(ROOT)))).await?
 }
 
 #[cfg(test)]

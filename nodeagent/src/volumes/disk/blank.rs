@@ -27,7 +27,7 @@ pub(super) enum DeviceContent {
 /// Probes a device with the command `blkid`.
 pub(super) async fn probe(blkid: &[&str], device: &Path) -> Result<DeviceContent, DiskError> {
     let path = device.to_owned();
-    let read = tokio::task::spawn_blocking(move || read_edges(&path)).await;
+    let read = tasks::spawn_blocking(move || read_edges(&path)).await;
 
     read.unwrap_or_else(|error| Err(error.into()))
         .map_err(|error| DiskError::Read {

@@ -231,7 +231,7 @@ async fn check(device: &str) -> Result<(), DiskError> {
     command.args(["-a", device]).stdin(Stdio::null());
 
     // A repair has no time limit, and continues when the pod ends. The device is busy until then.
-    let ended = tokio::spawn(async move { command.output().await }).await;
+    let ended = tasks::spawn(async move { command.output().await }).await;
     judge_check(device, ended.unwrap_or_else(|error| Err(error.into())))
 }
 

@@ -175,7 +175,7 @@ impl VolumeDiskReporter {
                 .collect::<Vec<_>>()
         };
 
-        self.deleted.extend(tokio::task::spawn_blocking(count).await?);
+        self.deleted.extend(tasks::spawn_blocking(count).await?);
         Ok(self.deleted.values().sum())
     }
 

@@ -108,7 +108,7 @@ impl StartInputs {
             tokio::time::sleep(SAMPLE_EVERY).await;
 
             // A file may be on a disk that hangs.
-            let sampling = tokio::task::spawn_blocking(move || {
+            let sampling = tasks::spawn_blocking(move || {
                 let mut changes = self.sample();
 
                 for problem in PROBLEMS {

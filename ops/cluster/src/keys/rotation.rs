@@ -283,7 +283,7 @@ impl ServerKeys {
         let keys = self.clone();
         let name = format!("server-{}", own.id);
 
-        tokio::task::spawn_blocking(move || keys.adopt())
+        tasks::spawn_blocking(move || keys.adopt())
             .await
             .step("cannot store the key")??;
 
@@ -362,7 +362,7 @@ impl ServerKeys {
     async fn rotate(&self, client: &Client) -> Result<(), Failure> {
         let dir = self.dir.clone();
 
-        let (id, key) = tokio::task::spawn_blocking(move || new_key(&dir))
+        let (id, key) = tasks::spawn_blocking(move || new_key(&dir))
             .await
             .step("cannot create a key")??;
 

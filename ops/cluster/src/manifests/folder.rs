@@ -86,9 +86,7 @@ impl ManifestDirectory {
         let path = self.path.clone();
         let before = self.files.clone();
 
-        tokio::task::spawn_blocking(move || scan(&path, &before))
-            .await
-            .ok()
+        tasks::spawn_blocking(move || scan(&path, &before)).await.ok()
     }
 
     /// The objects of a file; `None` if it no longer has this checksum.
@@ -106,7 +104,7 @@ impl ManifestDirectory {
             Some(text.and_then(|text| ParsedManifest::parse(&text)))
         };
 
-        tokio::task::spawn_blocking(parse)
+        tasks::spawn_blocking(parse)
             .await
             .unwrap_or_else(|error| Some(Err(ManifestFileError::Interrupted(error.into()))))
     }

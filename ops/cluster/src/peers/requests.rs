@@ -21,7 +21,7 @@ pub(super) const KEYS: &str = "/kontiki/v1/keys";
 pub(super) async fn backups(query: &str, backups: BackupRunner, dir: PathBuf) -> (u16, String) {
     let request = decode::<BackupRequest>(query);
     let answering = move || request?.answer(&backups, &dir, || Ok(KeyFile::read(&dir)?.keyring));
-    let answered = tokio::task::spawn_blocking(answering).await;
+    let answered = tasks::spawn_blocking(answering).await;
 
     (
         200,

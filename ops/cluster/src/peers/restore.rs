@@ -91,7 +91,7 @@ impl RestoreEndpoint {
         request.check()?;
 
         let dir = self.dir.clone();
-        let reading = tokio::task::spawn_blocking(move || KeyFile::read(&dir));
+        let reading = tasks::spawn_blocking(move || KeyFile::read(&dir));
         let keyring = reading.await.step("cannot read the encryption keys")??.keyring;
 
         let (progress, latest) = watch::channel(String::new());

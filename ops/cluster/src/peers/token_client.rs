@@ -7,12 +7,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use access::pki::{JoinToken, PkiError, connect_error};
+use axum::body::Body;
 use command::failure::{Failure, FailureCode};
+use dialer::Http1Client;
 use http::{Method, Request, StatusCode, header};
-use http_body_util::{BodyExt as _, Full, Limited};
+use http_body_util::{BodyExt as _, Limited};
 use hyper::body::Bytes;
-use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
 use rustls::CertificateError;
 use rustls::pki_types::{InvalidDnsNameError, ServerName};
 use tokio_rustls::TlsConnector;
@@ -207,15 +207,14 @@ impl TokenClient {
             .connect(name, tcp)
             .await?;
 
-        let (mut sender, connection) = http1::handshake(TokioIo::new(tls)).await?;
-        tokio::spawn(connection);
+        let mut sender = Http1Client::open(tls).await?.sender;
 
         let request = Request::builder()
             .method(method)
             .uri(path)
             .header(header::HOST, &self.server)
             .header(header::AUTHORIZATION, format!("Bearer {}", self.token))
-            .body(Full::new(body))?;
+            .body(Body::from(body))?;
 
         let answer = sender.send_request(request).await?;
         let status = answer.status();

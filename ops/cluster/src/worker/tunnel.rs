@@ -6,13 +6,12 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use apiserver::tunnel::{ANNOTATION, PATH, PROTOCOL, SOURCE};
+use axum::body::Body;
 use clap::ValueEnum;
+use dialer::Http1Client;
 use http::header::{CONNECTION, HOST, UPGRADE, USER_AGENT};
 use http::{Request, StatusCode};
-use http_body_util::Empty;
-use hyper::body::Bytes;
 use hyper::upgrade::Upgraded;
-use hyper_util::rt::TokioIo;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tower::BoxError;
@@ -130,8 +129,7 @@ impl NodeTunnel {
         let stream = servers.connect().await?;
         let source = stream.source()?;
         let left = servers.steady();
-        let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-        tokio::spawn(connection.with_upgrades());
+        let mut sender = Http1Client::open(stream).await?.sender;
 
         let mut request = Request::post(PATH)
             .header(HOST, SERVER_NAME)
@@ -143,7 +141,7 @@ impl NodeTunnel {
             request = request.header(SOURCE, source.to_string());
         }
 
-        let asking = sender.send_request(request.body(Empty::<Bytes>::new())?);
+        let asking = sender.send_request(request.body(Body::empty())?);
         let answer = tokio::time::timeout(ANSWER_MAX, asking).await??;
 
         Ok(match answer.status() {

@@ -108,7 +108,7 @@ impl DeliveryLog {
         let file = self.file.clone();
         let text = json!([self.receiver, self.unsaved.iter().collect::<Vec<_>>()]).to_string();
 
-        let writing = tokio::task::spawn_blocking(move || {
+        let writing = tasks::spawn_blocking(move || {
             let mut file = std::fs::File::options()
                 .write(true)
                 .create(true)

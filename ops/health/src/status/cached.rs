@@ -138,7 +138,7 @@ impl<T: Clone + Send + 'static> CachedValue<T> {
         let cached = self.clone();
         let computing = compute();
 
-        tokio::spawn(async move {
+        tasks::spawn(async move {
             if let Some(value) = controller_runtime::panics::contained("status", "", computing).await {
                 cached.lock().last = Some(ComputedValue {
                     value,

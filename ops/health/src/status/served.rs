@@ -225,7 +225,7 @@ impl ObjectInspector {
     ) -> Shared<BoxFuture<'static, ObjectCheckResult>> {
         let inspector = self.clone();
 
-        let task = tokio::spawn(async move {
+        let task = tasks::spawn(async move {
             let began = Instant::now();
 
             let checking = controller_runtime::panics::contained(

@@ -208,7 +208,7 @@ async fn connect_from(host: &HostLayout, address: SocketAddr) -> io::Result<TcpS
         std::thread::scope(|scope| scope.spawn(inside).join()).expect("the thread does not panic")
     };
 
-    let socket = tokio::task::spawn_blocking(create).await??;
+    let socket = tasks::spawn_blocking(create).await??;
 
     match tokio::time::timeout(CONNECT_MAX, socket.connect(address)).await {
         Ok(result) => result,

@@ -194,7 +194,7 @@ impl BoundPorts {
         let requests =
             tokio::net::UnixListener::from_std(self.requests).step("cannot listen for changed ports")?;
 
-        tokio::spawn(stop.run_until_cancelled_owned(async move {
+        tasks::spawn(stop.run_until_cancelled_owned(async move {
             loop {
                 match requests.accept().await {
                     Ok((stream, _)) => ports.respond(stream).await,
@@ -276,7 +276,7 @@ impl OpenPorts {
         let listener = tokio::net::TcpListener::from_std(listener)?;
         let port = to.port;
         let (sender, current) = watch::channel(to);
-        tokio::spawn(serve(listener, current, self.inside.clone()));
+        tasks::spawn(serve(listener, current, self.inside.clone()));
         self.open.insert(port, sender);
         Ok(())
     }
@@ -316,7 +316,7 @@ async fn serve(
 
         let inside = inside.clone();
 
-        tokio::spawn(async move {
+        tasks::spawn(async move {
             if let Err(error) = inside.forward(inbound, &to.to).await {
                 tracing::info!(published = %to, %error, "failed to forward a connection");
             }

@@ -63,6 +63,6 @@ pub(super) async fn sweep(context: &VolumeOpsContext) {
                 .for_each(|folder| drop(std::fs::remove_dir_all(folder)));
         };
 
-        drop(tokio::task::spawn_blocking(removing).await);
+        drop(tasks::spawn_blocking(removing).await);
     }
 }

@@ -109,7 +109,7 @@ async fn sweep(
 
     let directory = schedule.directory.clone();
     let cluster = folder::cluster_of(&context.store.view());
-    let listed = tokio::task::spawn_blocking(move || folder::list(&directory)).await;
+    let listed = tasks::spawn_blocking(move || folder::list(&directory)).await;
     let mut objects: Vec<Backup> = listed.step("cannot list the backups")??;
     objects.retain(|backup| backup.scheduled && backup.cluster == cluster);
     let own = context.own();

@@ -107,7 +107,7 @@ impl CompletenessCheck<'_> {
         repositories: &[VolumeRepository],
     ) -> Result<CompletenessReport, Failure> {
         let dir = self.dir.to_owned();
-        let listing = tokio::task::spawn_blocking(move || folder::list(&dir));
+        let listing = tasks::spawn_blocking(move || folder::list(&dir));
         let mut of_objects = listing.await.step("cannot list the backups")??;
         of_objects.retain(|backup| backup.cluster == self.backup.cluster);
 
@@ -154,7 +154,7 @@ impl CompletenessCheck<'_> {
         }
 
         let description = self.dir.join(format!("{}.json", self.backup.name));
-        let reading = tokio::task::spawn_blocking(move || BackupReader::open(&description)?.named());
+        let reading = tasks::spawn_blocking(move || BackupReader::open(&description)?.named());
 
         reading.await.step("cannot list the backups")?
     }
@@ -277,7 +277,7 @@ impl CompletenessCheck<'_> {
         let all: BTreeSet<_> = records.iter().flat_map(|record| record.blobs.clone()).collect();
 
         // Known damage counts, whichever share has it, until the blob is whole again.
-        let listing = tokio::task::spawn_blocking(move || {
+        let listing = tasks::spawn_blocking(move || {
             let mut stored = own.stored()?;
 
             for blob in &all {
@@ -316,7 +316,7 @@ impl CompletenessCheck<'_> {
             }
         }
 
-        let reading = tokio::task::spawn_blocking(move || {
+        let reading = tasks::spawn_blocking(move || {
             blobs
                 .iter()
                 .try_for_each(|blob| backups.verify_and_note(blob, &mut stored))

@@ -294,7 +294,7 @@ async fn blocking<T: Send + 'static>(
     work: impl FnOnce(&BackupFolder) -> io::Result<T> + Send + 'static,
 ) -> Result<T, Failure> {
     let own = tree.clone();
-    let done = tokio::task::spawn_blocking(move || work(&own)).await;
+    let done = tasks::spawn_blocking(move || work(&own)).await;
 
     done.unwrap_or_else(|error| Err(io::Error::other(error)))
         .map_err(|error| failed(&tree.0, &error))

@@ -105,7 +105,7 @@ pub(super) async fn run(context: &VolumeOpsContext, backups: &BackupRunner) {
 /// A destination that cannot be read has a finding of its own.
 async fn has_noted_damage(context: &VolumeOpsContext, dir: &Path) -> bool {
     let notes = DamageNotes::new(dir, &folder::cluster_of(&context.store.view()));
-    let listed = tokio::task::spawn_blocking(move || notes.all()).await;
+    let listed = tasks::spawn_blocking(move || notes.all()).await;
 
     matches!(listed, Ok(Ok(notes)) if !notes.is_empty())
 }
@@ -167,7 +167,7 @@ async fn verify(
         .ok_or_else(|| Failure::new(FailureCode::Unavailable, "this server has no backup yet"))?
         .name;
 
-    let loading = tokio::task::spawn_blocking(move || {
+    let loading = tasks::spawn_blocking(move || {
         let gone = || {
             Failure::new(
                 FailureCode::Damaged,
@@ -192,7 +192,7 @@ async fn verify(
     let verified = verify_data(context, &backup, view, last).await;
     let notes = DamageNotes::new(&last.directory, &backup.cluster);
 
-    let recording = tokio::task::spawn_blocking(move || {
+    let recording = tasks::spawn_blocking(move || {
         notes.record(VerifiedPart::Data, &backup, verified.as_ref().err());
         verified.map(|()| backup.name)
     });

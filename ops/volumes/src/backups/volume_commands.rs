@@ -352,7 +352,7 @@ async fn append(
     let mut outcome = serve(context, command, (&storages, RepositoryAccess::Append), progress).await?;
     outcome.warnings.append(&mut warnings);
 
-    drop(tokio::task::spawn_blocking(move || caches.iter().flatten().for_each(|cache| cache.trim())).await);
+    drop(tasks::spawn_blocking(move || caches.iter().flatten().for_each(|cache| cache.trim())).await);
     Ok(outcome)
 }
 
@@ -395,7 +395,7 @@ async fn amend_description(
     let is_it = move |backup: &Backup| !backup.scheduled && backup.time == of_objects;
     let amending = move || folder::amend(&dir, is_it, change);
 
-    if let Err(failure) = tokio::task::spawn_blocking(amending)
+    if let Err(failure) = tasks::spawn_blocking(amending)
         .await
         .step("it was interrupted")
         .flatten()

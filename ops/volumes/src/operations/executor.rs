@@ -69,7 +69,7 @@ pub(super) async fn run(
     let transfer_status = Arc::new(watch::Sender::new(TransferStatus::default()));
 
     // The data flows while this task waits for the store.
-    let transferring = AbortOnDropHandle::new(tokio::spawn({
+    let transferring = AbortOnDropHandle::new(tasks::spawn({
         let environment = environment.clone();
         let record = record.clone();
         let transfer_status = transfer_status.clone();

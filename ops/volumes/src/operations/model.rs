@@ -63,7 +63,7 @@ fn run(seed: u64, bug: Option<OperationBug>) -> Run {
 
                     let shared = shared.clone();
 
-                    AbortOnDropHandle::new(tokio::spawn(async move {
+                    AbortOnDropHandle::new(tasks::spawn(async move {
                         dispatcher::run(server, &shared.changed[index]).await
                     }))
                 };

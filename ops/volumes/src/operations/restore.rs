@@ -104,7 +104,7 @@ impl RunningRestore {
         }
 
         let own = self.clone();
-        let restoring = tokio::task::spawn_blocking(move || own.restore(keyring));
+        let restoring = tasks::spawn_blocking(move || own.restore(keyring));
 
         let ended = tokio::select! {
             ended = restoring => ended,

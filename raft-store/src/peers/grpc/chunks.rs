@@ -18,7 +18,7 @@ use crate::peers::{SnapshotBody, SnapshotReceiver};
 pub(super) fn sent(offer: wire::SnapshotOffer, body: SnapshotBody) -> ReceiverStream<wire::SnapshotChunk> {
     let (sender, receiver) = mpsc::channel(CHUNKS_MAX);
 
-    tokio::task::spawn_blocking(move || {
+    tasks::spawn_blocking(move || {
         let send = |part, crc| {
             sender
                 .blocking_send(wire::SnapshotChunk {
@@ -62,7 +62,7 @@ pub(super) async fn spool(
     let mut receiver = receiver.map_err(refused)?;
     let (sender, mut pieces) = mpsc::channel::<Bytes>(CHUNKS_MAX);
 
-    let writing = tokio::task::spawn_blocking(move || {
+    let writing = tasks::spawn_blocking(move || {
         while let Some(piece) = pieces.blocking_recv() {
             receiver.write(&piece)?;
         }

@@ -146,7 +146,7 @@ async fn accept(
         let opened = opened.clone();
         let warned = warned.clone();
 
-        tokio::spawn(async move {
+        tasks::spawn(async move {
             match open(&tls, TrackedStream::new(tcp, &connection), &connection, from.ip()).await {
                 // Sending fails if the server is stopping.
                 Ok(stream) => drop(opened.send(Ok(stream)).await),

@@ -95,7 +95,7 @@ impl ForwardTask {
             let replica = replica.clone();
             let sender = self.sender;
 
-            tokio::spawn(async move {
+            tasks::spawn(async move {
                 send(&replica, batch, sender, sequence).await;
                 drop(permit);
             });

@@ -294,7 +294,7 @@ impl ProposalBatcher {
 
         // A call to the engine must not be cancelled with this task.
         if writing.as_mut().now_or_never().is_none() {
-            tokio::spawn(writing);
+            tasks::spawn(writing);
         }
     }
 }
@@ -342,7 +342,7 @@ impl Submission {
     fn write_alone(self, replica: &Replica) {
         let replica = replica.clone();
 
-        tokio::spawn(async move {
+        tasks::spawn(async move {
             let written = replica.write(self.command.clone()).await;
             self.finish(Some(&replica), written);
         });

@@ -28,7 +28,7 @@ type CheckedRevisions = HashMap<Arc<str>, Revision>;
 /// Starts to check the types of policies.
 pub(crate) fn follow(server: &Arc<ApiServerState>) {
     let server = server.clone();
-    tokio::spawn(panics::retrying("policy-status", move || run(server.clone())));
+    tasks::spawn(panics::retrying("policy-status", move || run(server.clone())));
 }
 
 async fn run(server: Arc<ApiServerState>) {

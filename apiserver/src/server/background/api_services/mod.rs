@@ -34,7 +34,7 @@ pub(super) fn start(server: &Arc<ApiServerState>) {
     let mut after = panics::contain(COMPONENT, "", || load(server));
     let server = server.clone();
 
-    tokio::spawn(panics::retrying(COMPONENT, move || {
+    tasks::spawn(panics::retrying(COMPONENT, move || {
         run(server.clone(), after.take().unwrap_or_else(|| load(&server)))
     }));
 }
@@ -196,7 +196,7 @@ fn tend(server: &Arc<ApiServerState>, tended: &mut HashMap<Arc<str>, AbortOnDrop
         let server = server.clone();
         let name = service.name.clone();
         let tending = panics::retrying(COMPONENT, move || tend_one(server.clone(), name.clone()));
-        let start = || AbortOnDropHandle::new(tokio::spawn(tending));
+        let start = || AbortOnDropHandle::new(tasks::spawn(tending));
         tended.entry(service.name.clone()).or_insert_with(start);
     }
 }

@@ -82,7 +82,7 @@ async fn once(server: &Arc<ApiServerState>, client: &LoopbackClient) {
     } else {
         // A panic in the task has been logged by the panic hook; the next check follows.
         let plan = || panics::contain("address-repair", "", plan).unwrap_or_default();
-        tokio::task::spawn_blocking(plan).await.unwrap_or_default()
+        tasks::spawn_blocking(plan).await.unwrap_or_default()
     };
 
     for repair in repairs {

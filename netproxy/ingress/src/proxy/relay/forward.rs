@@ -138,7 +138,7 @@ impl<'a> RoutedRequest<'a, '_> {
         session.state.meter.add_layer(0, 0);
         let held = (running, self.hold.charge(LAYER_BYTES));
 
-        tokio::spawn(
+        tasks::spawn(
             self.hold
                 .eviction()
                 .clone()
@@ -320,7 +320,7 @@ impl<'a> RoutedRequest<'a, '_> {
                 while let Some(Ok(_)) = std::future::poll_fn(|context| body.poll_next(context)).await {}
             });
 
-            tokio::spawn(eviction.run_until_cancelled_owned(mirroring));
+            tasks::spawn(eviction.run_until_cancelled_owned(mirroring));
         }
     }
 }

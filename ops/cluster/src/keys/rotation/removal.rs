@@ -231,7 +231,7 @@ impl ServerKeys {
         let keys = self.clone();
         let backups = backups.clone();
 
-        let carrying = tokio::task::spawn_blocking(move || {
+        let carrying = tasks::spawn_blocking(move || {
             let directory = request::BackupReport::of(&backups, &keys.dir)
                 .directory
                 .filter(|_| !order.ignores_backups);

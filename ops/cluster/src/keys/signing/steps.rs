@@ -96,7 +96,7 @@ impl SigningRotator {
         let (_, state) = self.current().await?;
 
         if state.lineage(subject).phase() == RotationPhase::Single {
-            let creating = tokio::task::spawn_blocking(move || state.successors(subject, Timestamp::now()));
+            let creating = tasks::spawn_blocking(move || state.successors(subject, Timestamp::now()));
             let successors = creating.await.step("cannot create a key")??;
 
             let introduce = |state: &mut SigningKeys| {

@@ -138,7 +138,7 @@ async fn read(
         return Ok(None);
     };
 
-    let reading = tokio::task::spawn_blocking(move || {
+    let reading = tasks::spawn_blocking(move || {
         let mut validity = ingress::validity(&secret);
 
         if let Some(validity) = &mut validity {

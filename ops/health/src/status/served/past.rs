@@ -53,7 +53,7 @@ pub(super) async fn read_each<T: Send + 'static, U: Send + 'static>(
     let store = sources.store.clone();
     let objects = sources.objects.with_own_budget();
 
-    let reading = tokio::task::spawn_blocking(move || {
+    let reading = tasks::spawn_blocking(move || {
         let budget = ByteBudget::default();
         let meter = budget.clone();
         let reader = store.history().reader();

@@ -158,7 +158,7 @@ impl OperationEnv for ModelServer {
 
         shared.world().delayed += 1;
 
-        let proposal = tokio::spawn(async move {
+        let proposal = tasks::spawn(async move {
             sleep(if is_late { LONG_DELAY } else { Duration::ZERO }).await;
             shared.deliver(server).await;
             shared.world().delayed -= 1;
@@ -220,7 +220,7 @@ impl OperationEnv for ModelServer {
     ) -> EnvFuture<'a, (NodeSender, NodeReceiver)> {
         let (own, stream) = tokio::io::duplex(1 << 16);
 
-        tokio::spawn(
+        tasks::spawn(
             ModelNodeStream {
                 name: node.to_owned(),
                 stream,
