@@ -9,7 +9,6 @@ use crate::resources::catalog::{Catalog, DEFINITIONS, ServedKind};
 use crate::resources::encoding::protobuf;
 use crate::resources::storage::codec::StorageCodec;
 use access::seal::Keyring;
-use kinds::FeatureGates;
 use kinds::apiextensions::{CustomDefinition, CustomStrategy, DefinitionLoader};
 use kinds::tree::{list_at_mut, str_at};
 use mvcc::{Key, StoredObject};
@@ -99,7 +98,7 @@ pub struct StorageConverter {
 impl StorageConverter {
     /// A converter that encrypts and decrypts the objects of the store with these keys.
     pub fn new(keyring: Arc<Keyring>) -> Self {
-        let catalog = Catalog::built_in().with_gates(FeatureGates::ALL);
+        let catalog = Catalog::of_upstream();
         let codec = StorageCodec::new(Some(keyring), false);
 
         Self {

@@ -12,7 +12,7 @@ mod schemas;
 #[path = "build/source.rs"]
 mod source;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
 use std::fs;
 use std::io::Write as _;
@@ -20,18 +20,25 @@ use std::path::{Path, PathBuf};
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
+use schemas::Descriptions;
 
 const FIELDS: &str = "tables/openapi-fields.tsv";
+/// The rows that the next release adds.
+const PREVIEW_FIELDS: &str = "tables/preview/openapi-fields.tsv";
 /// The file with the Kubernetes release that is served.
 const VERSION: &str = "VERSION";
 
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo::rerun-if-changed={FIELDS}");
+    println!("cargo::rerun-if-changed={PREVIEW_FIELDS}");
     println!("cargo::rerun-if-changed={VERSION}");
     let (major, minor) = export_version(fs::read_to_string(VERSION)?.trim())?;
     let out = PathBuf::from(std::env::var("OUT_DIR")?);
-    let types = source::of_k8s_openapi(&out)?.join(format!("src/v{major}_{minor}"));
-    write_descriptions(&types, &out.join("descriptions.tsv.gz"))
+    let source = source::of_k8s_openapi(&out)?;
+
+    let mut table = served_descriptions(&source.join(format!("src/v{major}_{minor}")))?;
+    add_preview_descriptions(&source.join(format!("src/v{major}_{}", minor + 1)), &mut table)?;
+    write_descriptions(&table, &out.join("descriptions.tsv.gz"))
 }
 
 /// Sets the variables that `version.rs` reads, and returns the major and the minor version.
@@ -54,7 +61,7 @@ fn export_version(release: &str) -> Result<(u32, u32), Box<dyn Error>> {
     Ok((major, minor))
 }
 
-fn write_descriptions(types: &Path, table: &Path) -> Result<(), Box<dyn Error>> {
+fn served_descriptions(types: &Path) -> Result<BTreeMap<String, Descriptions>, Box<dyn Error>> {
     let schemas = schemas::read(types)?;
     let fields = fs::read_to_string(FIELDS)?;
 
@@ -64,8 +71,7 @@ fn write_descriptions(types: &Path, table: &Path) -> Result<(), Box<dyn Error>> 
         .filter_map(|line| line.split('\t').next())
         .collect();
 
-    let mut encoder = GzEncoder::new(fs::File::create(table)?, Compression::best());
-    encoder.write_all(b"schema\tfield\tdescription\n")?;
+    let mut table = BTreeMap::new();
 
     for name in names {
         // See generate/promoted.py.
@@ -84,6 +90,49 @@ fn write_descriptions(types: &Path, table: &Path) -> Result<(), Box<dyn Error>> 
             return Err(format!("{name} is in {FIELDS}, but has no schema in {}", types.display()).into());
         };
 
+        table.insert(name.to_owned(), descriptions.clone());
+    }
+
+    Ok(table)
+}
+
+/// Adds the descriptions of the new definitions and fields. The others keep those of the served release.
+fn add_preview_descriptions(
+    types: &Path,
+    table: &mut BTreeMap<String, Descriptions>,
+) -> Result<(), Box<dyn Error>> {
+    let fields = fs::read_to_string(PREVIEW_FIELDS)?;
+    let rows: Vec<Vec<&str>> = fields
+        .lines()
+        .skip(1)
+        .map(|line| line.split('\t').collect())
+        .collect();
+
+    // Without a preview, the crate need not have the next release.
+    if rows.is_empty() {
+        return Ok(());
+    }
+
+    let schemas = schemas::read(types)?;
+
+    for row in rows {
+        let name = row[0];
+        let field = row[1];
+
+        if let Some(text) = schemas.get(name).and_then(|schema| schema.get(field)) {
+            let descriptions = table.entry(name.to_owned()).or_default();
+            descriptions.insert(field.to_owned(), text.clone());
+        }
+    }
+
+    Ok(())
+}
+
+fn write_descriptions(table: &BTreeMap<String, Descriptions>, file: &Path) -> Result<(), Box<dyn Error>> {
+    let mut encoder = GzEncoder::new(fs::File::create(file)?, Compression::best());
+    encoder.write_all(b"schema\tfield\tdescription\n")?;
+
+    for (name, descriptions) in table {
         for (field, text) in descriptions {
             writeln!(encoder, "{name}\t{field}\t{}", escaped(text))?;
         }

@@ -2,13 +2,16 @@
 //!
 //! Upstream: `pkg/features`.
 
+mod error;
 pub(crate) mod promoted;
 mod table;
 
 use json_tree::Value;
+use schema::{ApiRelease, Schema};
 
-use self::table::GatedField;
-pub use self::table::{FeatureGate, GATES, GatedBehavior};
+pub use self::error::GateError;
+pub use self::table::{FeatureGate, GATES, GateAge, GatedBehavior};
+use self::table::{GatedField, UNGATED_PREVIEW_FIELDS};
 use crate::ResourceDescriptor;
 use crate::field::{BadValue, FieldErrors};
 use crate::members::{change_at, change_items, shares};
@@ -22,7 +25,9 @@ pub const PREVIEW: &str = "1.37";
 pub struct FeatureGates {
     /// What the setting `feature-gates` says about each of [`GATES`]. It takes precedence over the preview.
     listed: [Option<bool>; GATES.len()],
-    /// Whether the gates have the defaults of [`PREVIEW`], and its stable API versions are served.
+    /// Whether the setting also names a gate that cannot be changed.
+    lists_fixed: bool,
+    /// Whether the gates have the defaults of [`PREVIEW`], its stable API versions are served, and its fields are known.
     pub is_preview: bool,
 }
 
@@ -42,8 +47,48 @@ impl FeatureGates {
     /// All gates enabled.
     pub const ALL: FeatureGates = FeatureGates {
         listed: [Some(true); GATES.len()],
+        lists_fixed: false,
         is_preview: true,
     };
+
+    /// The gates in the settings of a cluster. An entry that this version does not understand has no effect, and the others apply.
+    pub fn from_settings<'a>(setting: impl Fn(&str) -> Option<&'a str>) -> FeatureGates {
+        let mut gates = FeatureGates {
+            is_preview: setting("preview").map(str::trim) == Some(PREVIEW),
+            ..FeatureGates::default()
+        };
+
+        for (name, value) in k8s::gates::entries(setting("feature-gates").unwrap_or_default()) {
+            if let Some(value) = k8s::gates::switch(value) {
+                gates = gates.with_gate(name, value).unwrap_or(gates);
+            }
+        }
+
+        gates
+    }
+
+    /// Sets one gate. A gate that cannot be changed is accepted with the value that it has anyway.
+    ///
+    /// # Errors
+    /// The gate is unknown, or cannot have this value.
+    pub fn with_gate(mut self, name: &str, value: bool) -> Result<FeatureGates, GateError> {
+        match (
+            GATES.iter().position(|gate| gate.name == name),
+            k8s::gates::default(name),
+        ) {
+            (Some(index), _) => self.listed[index] = Some(value),
+            (None, Some(default)) if default == value => self.lists_fixed = true,
+            (None, Some(default)) => {
+                return Err(GateError::Fixed {
+                    name: name.to_owned(),
+                    value: default,
+                });
+            }
+            (None, None) => return Err(GateError::Unknown(name.to_owned())),
+        }
+
+        Ok(self)
+    }
 
     /// Replaces the listed gates by a list such as `A=true,B=false`.
     ///
@@ -52,19 +97,10 @@ impl FeatureGates {
     pub fn with_list(self, text: &str) -> Result<FeatureGates, String> {
         let mut gates = FeatureGates::default();
 
-        for entry in text.split(',').map(str::trim).filter(|entry| !entry.is_empty()) {
-            let (name, value) = entry.split_once('=').unwrap_or((entry, ""));
-
-            let index = GATES
-                .iter()
-                .position(|gate| gate.name == name.trim())
-                .ok_or_else(|| {
-                    let names: Vec<_> = GATES.iter().map(|gate| gate.name).collect();
-                    format!("the gate {name} cannot be set; there are {}", names.join(", "))
-                })?;
-
-            let value = value.trim().parse();
-            gates.listed[index] = Some(value.map_err(|_| format!("must be {name}=true or {name}=false"))?);
+        for (name, value) in k8s::gates::entries(text) {
+            let value =
+                k8s::gates::switch(value).ok_or_else(|| format!("must be {name}=true or {name}=false"))?;
+            gates = gates.with_gate(name, value).map_err(|error| error.to_string())?;
         }
 
         for gate in GATES.iter().filter(|gate| gates.is_set(gate.name)) {
@@ -74,8 +110,8 @@ impl FeatureGates {
         }
 
         Ok(FeatureGates {
-            listed: gates.listed,
-            ..self
+            is_preview: self.is_preview,
+            ..gates
         })
     }
 
@@ -100,12 +136,41 @@ impl FeatureGates {
             .any(|gate| gate.behavior == Some(behavior) && self.has(gate))
     }
 
-    /// Whether the list names a gate that servers from before the preview do not know.
-    pub fn lists_newer(self) -> bool {
-        GATES
+    /// The age of the newest name in the list.
+    pub fn newest_listed(self) -> GateAge {
+        if self.lists_fixed {
+            return GateAge::AfterPreview;
+        }
+
+        let listed = GATES
             .iter()
             .zip(self.listed)
-            .any(|(gate, listed)| listed.is_some() && !gate.is_older)
+            .filter(|(_, listed)| listed.is_some());
+        listed.map(|(gate, _)| gate.age).max().unwrap_or_default()
+    }
+
+    /// The release whose fields are known.
+    pub fn release(self) -> ApiRelease {
+        if self.is_preview {
+            ApiRelease::Preview
+        } else {
+            ApiRelease::Served
+        }
+    }
+
+    /// The flags with which upstream's API server of the served release has these gates, as far as it knows them.
+    pub fn upstream_flags(self) -> Vec<String> {
+        let mut flags = Vec::new();
+
+        for gate in self.enabled().filter(|gate| k8s::gates::is_released(gate.name)) {
+            flags.push(format!("--feature-gates={}=true", gate.name));
+
+            for (group, version, plural) in gate.resources {
+                flags.push(format!("--runtime-config={group}/{version}/{plural}=true"));
+            }
+        }
+
+        flags
     }
 
     /// Whether a built-in resource is served.
@@ -116,6 +181,10 @@ impl FeatureGates {
 
     /// Removes the fields of disabled gates, unless the stored object has them, and sets the defaults of enabled ones.
     pub(crate) fn apply(self, resource: &ResourceDescriptor, new: &mut Value, old: Option<&Value>) {
+        if let Some(schema) = self.preview_schema(resource) {
+            self.drop_preview_fields(schema, new, old);
+        }
+
         self.set_defaults(resource, new, old);
         let old = old.unwrap_or(&Value::Null);
 
@@ -132,6 +201,27 @@ impl FeatureGates {
                 remove(new, field.path);
             }
         }
+    }
+
+    /// Removes the fields of the next release whose gates are off.
+    pub fn drop_preview_fields(self, schema: &Schema, new: &mut Value, old: Option<&Value>) {
+        if schema.release == ApiRelease::Served {
+            return;
+        }
+
+        let gated = self.enabled().flat_map(|gate| gate.preview_fields);
+        let kept: Vec<_> = gated.chain(UNGATED_PREVIEW_FIELDS).copied().collect();
+        schema::preview::remove_fields(schema, new, old, &kept);
+    }
+
+    /// The schema of a built-in resource, if the preview is on.
+    fn preview_schema(self, resource: &ResourceDescriptor) -> Option<&'static Schema> {
+        if !self.is_preview {
+            return None;
+        }
+
+        let row = k8s::tables::resource(&resource.group, &resource.version, &resource.plural)?;
+        schema::kind_in(ApiRelease::Preview, row.group, row.version, row.kind)
     }
 
     /// Sets the defaults of the enabled gates. The writer of an object owns them only if this precedes the field manager.
@@ -193,7 +283,7 @@ fn fields_of(
 }
 
 /// The path of the pod's spec in the objects of a resource.
-fn pod_spec(resource: &ResourceDescriptor) -> Option<&'static str> {
+pub(crate) fn pod_spec(resource: &ResourceDescriptor) -> Option<&'static str> {
     match (resource.group.as_str(), resource.plural.as_str()) {
         ("", "pods") => Some("spec"),
         ("", "podtemplates") => Some("template.spec"),
@@ -223,7 +313,9 @@ fn has_field(owner: &Value, path: &str) -> bool {
 fn remove_field(owner: &mut Value, path: &str) {
     match split_at_list(path) {
         Some((list, rest)) => change_items(owner, list, |item| remove_field(item, rest)),
-        None => drop(remove(owner, path)),
+        None => {
+            remove(owner, path);
+        }
     }
 }
 
@@ -255,7 +347,15 @@ mod tests {
         );
 
         for (text, error) in [
-            ("MemoryQoS=true", "the gate MemoryQoS cannot be set"),
+            (
+                "QOSReserved=true",
+                "the gate QOSReserved is always false; only these",
+            ),
+            (
+                "SidecarContainers=false",
+                "the gate SidecarContainers is always true",
+            ),
+            ("Missing=false", "the gate Missing is unknown"),
             ("StorageVersionMigrator", "must be StorageVersionMigrator=true or"),
             (
                 "GenericWorkload=true",
@@ -269,6 +369,66 @@ mod tests {
                 "{text}"
             );
         }
+    }
+
+    #[test]
+    fn a_gate_is_accepted_with_the_value_that_it_has_anyway() {
+        let list = "SidecarContainers=true,DRADeviceTaints=True,QOSReserved=false,H2CContainerProbe=false";
+        let gates = FeatureGates::default().with_list(list).unwrap();
+
+        assert_eq!(gates.enabled().count(), 0);
+    }
+
+    #[test]
+    fn a_list_is_as_new_as_its_newest_name() {
+        for (list, age) in [
+            ("", GateAge::BeforePreview),
+            ("StorageVersionMigrator=true", GateAge::BeforePreview),
+            (
+                "StorageVersionMigrator=true,HPAScaleToZero=false",
+                GateAge::WithPreview,
+            ),
+            ("HPAScaleToZero=true,MemoryQoS=false", GateAge::AfterPreview),
+            ("SidecarContainers=true", GateAge::AfterPreview),
+        ] {
+            assert_eq!(
+                FeatureGates::default().with_list(list).unwrap().newest_listed(),
+                age,
+                "{list}"
+            );
+        }
+    }
+
+    #[test]
+    fn the_gates_that_can_be_changed_are_off_in_upstream() {
+        for gate in GATES {
+            assert_eq!(k8s::gates::default(gate.name), Some(false), "{}", gate.name);
+        }
+    }
+
+    #[test]
+    fn an_entry_of_a_newer_version_leaves_the_others_in_effect() {
+        let list = "OfTheFuture=true,StorageVersionMigrator=true,SidecarContainers=false";
+        let gates = FeatureGates::from_settings(|name| (name == "feature-gates").then_some(list));
+
+        assert_eq!(
+            Ok(gates),
+            FeatureGates::default().with_list("StorageVersionMigrator=true")
+        );
+    }
+
+    #[test]
+    fn upstream_gets_only_the_gates_that_its_release_knows() {
+        let gates = FeatureGates::default()
+            .with_list("HPAGeneration=true,SidecarContainers=true,DRADeviceTaintRules=true");
+
+        assert_eq!(
+            gates.unwrap().upstream_flags(),
+            [
+                "--feature-gates=DRADeviceTaintRules=true",
+                "--runtime-config=resource.k8s.io/v1beta2/devicetaintrules=true"
+            ]
+        );
     }
 
     #[test]

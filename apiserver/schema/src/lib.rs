@@ -13,6 +13,7 @@
 //! | [`selectors`] | Parses and matches label and field selectors. |
 //! | [`structural`] | Reads the schemas of custom resources, and prunes their objects. |
 //! | [`openapi`] | Builds the OpenAPI documents. |
+//! | [`preview`] | Removes the fields of the next release from a tree. |
 //! | [`intstr`] | Reads values that are a number or a percentage. |
 //!
 //! Start at [`Schema`], and then read [`decode`]. [`kind`] returns the schema of a built-in kind.
@@ -29,16 +30,18 @@ mod list_kind;
 mod node;
 pub mod openapi;
 pub mod patch;
+pub mod preview;
 pub mod protobuf;
 pub mod selectors;
 mod shared;
 pub mod structural;
 
 pub use equality::semantic_equal;
+pub use k8s::tables::ApiRelease;
 pub use list_kind::ListKind;
 pub use node::{
     ChildSchema, ListSchema, MapSchema, PatchStrategy, Schema, SchemaShape, StructField, StructSchema,
-    definition, kind,
+    definition, definition_in, kind, kind_in,
 };
 pub use values::{budget, compilation, go, quantity, time, work};
 

@@ -20,12 +20,12 @@ use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
 
 use json_tree::JsonKey;
-use k8s::tables::Omission;
+use k8s::tables::{ApiRelease, Omission};
 
 use crate::structural::StructuralSchema;
 use crate::{ListKind, Tree};
 
-pub use builtin::{definition, kind};
+pub use builtin::{definition, definition_in, kind, kind_in};
 pub(crate) use names::{NAMES_MAX, NameIndex};
 
 /// The name of the definition of object metadata.
@@ -43,6 +43,8 @@ pub struct Schema {
     /// The schema of a custom resource, which decides instead of `shape` how an object is decoded and which defaults it gets.
     /// Only the root of such a schema has it.
     pub custom: Option<Arc<StructuralSchema>>,
+    /// The release whose fields a built-in definition has.
+    pub release: ApiRelease,
 }
 
 /// The form of a value.
@@ -139,6 +141,8 @@ pub struct StructField {
     pub strategy: PatchStrategy,
     /// Overrides the setting of the definition whether a struct is owned as a whole.
     pub atomic: Option<bool>,
+    /// Whether only the next release has the field.
+    pub is_preview: bool,
     /// What Go prints for the field if it was never set.
     pub(crate) zero: OnceLock<Option<Tree>>,
 }
@@ -180,8 +184,8 @@ pub struct ListSchema {
 pub enum ChildSchema {
     /// A schema without a name.
     Owned(Box<Schema>),
-    /// The name of a definition, and the definition after it was looked up.
-    Named(&'static str, OnceLock<&'static Schema>),
+    /// The name of a definition, its release, and the definition after it was looked up.
+    Named(&'static str, ApiRelease, OnceLock<&'static Schema>),
 }
 
 impl Schema {
@@ -192,6 +196,7 @@ impl Schema {
             go: Cow::Borrowed("interface {}"),
             shape: SchemaShape::Any,
             custom: None,
+            release: ApiRelease::Served,
         }
     }
 
@@ -254,9 +259,9 @@ impl Deref for ChildSchema {
     fn deref(&self) -> &Schema {
         match self {
             ChildSchema::Owned(schema) => schema,
-            ChildSchema::Named(name, cell) => {
-                cell.get_or_init(|| definition(name).expect("the table names only definitions that it holds"))
-            }
+            ChildSchema::Named(name, release, cell) => cell.get_or_init(|| {
+                definition_in(*release, name).expect("the table names only definitions that it holds")
+            }),
         }
     }
 }

@@ -45,6 +45,9 @@ SELF_ENCODING = {
 # A named slice of strings is a message with one field.
 STRING_SLICES = ('(named string slices: ExtraValue, Verbs)', '-', 'items', '1', 'rep', 'bytes', '[]string', '')
 
+# The extension with the enum of the items of a list, or of the values of a map.
+ITEM_ENUM = 'item-enum'
+
 HEADERS = {
     'resources.tsv': 'group version resource kind singular scope short categories verbs storageVersionHash',
     'openapi-fields.tsv': 'schema field type required default extensions',
@@ -75,6 +78,10 @@ def is_wanted(table: str, row: Row) -> bool:
 
 def render(name: str, rows: Iterable[Row]) -> str:
     return ''.join('\t'.join(row) + '\n' for row in [tuple(HEADERS[name].split()), *rows])
+
+
+def parse(text: str) -> list[Row]:
+    return [tuple(line.split('\t')) for line in text.splitlines()[1:]]
 
 
 def group_versions(release: Release) -> list[tuple[str, str]]:
@@ -111,27 +118,27 @@ def read_schemas(release: Release, versions: list[tuple[str, str]]) -> dict[str,
     return schemas
 
 
-def read_enums(release: Release) -> dict[tuple[Named, str], list[str]]:
-    """Returns the enums by type and field. Those of the items of a list or map have deeper indentation."""
+def read_enums(release: Release) -> dict[tuple[Named, str], Schema]:
+    """Returns the extension with the enum by type and field. That of the items of a list or map is indented deeper."""
     source = release.text(f'{MAIN_MODULE}/pkg/generated/openapi/zz_generated.openapi.go')
     imports = read_imports(source)
     owners = {function: Named(imports[prefix], name) for prefix, name, function in
               re.findall(r'^\t\t(\w+)\.(\w+)\{\}\.OpenAPIModelName\(\): +(schema_\w+)\(ref\)', source, re.M)}
-    lines = r'^(?:func (schema_\w+)\(|\t{5}"([^"]+)": \{$|\t{7}Enum: +\[\](?:interface\{\}|any)\{(.*)\},$)'
+    lines = r'^(?:func (schema_\w+)\(|\t{5}"([^"]+)": \{$|\t{7}(\t{3})?Enum: +\[\](?:interface\{\}|any)\{(.*)\},$)'
     enums, owner, field = {}, None, ''
-    for function, name, values in re.findall(lines, source, re.M):
+    for function, name, deeper, values in re.findall(lines, source, re.M):
         if function:
             owner = owners.get(function)
         elif name:
             field = name
         elif owner:
-            enums[owner, field] = json.loads(f'[{values}]')
+            enums[owner, field] = {ITEM_ENUM if deeper else 'enum': json.loads(f'[{values}]')}
     if not enums:
         raise SourceError('cannot find the enums in zz_generated.openapi.go')
     return enums
 
 
-def schema_rows(schemas: dict[str, Schema], enums: dict[tuple[Named, str], list[str]]) -> Iterator[Row]:
+def schema_rows(schemas: dict[str, Schema], enums: dict[tuple[Named, str], Schema]) -> Iterator[Row]:
     for name, schema in sorted(schemas.items()):
         own, kinds = extensions(schema), schema.get('x-kubernetes-group-version-kind', [])
         if kinds:
@@ -139,8 +146,7 @@ def schema_rows(schemas: dict[str, Schema], enums: dict[tuple[Named, str], list[
             own['gvk'] = ['{group}/{version}/{kind}'.format(**kinds[0])]
         yield name, '-', schema_type(schema), '', '', compact(own)
         for field, value in sorted(schema.get('properties', {}).items()):
-            enum = enums.get((go_name(name), field))
-            more = extensions(value) | ({'enum': enum} if enum else {})
+            more = extensions(value) | enums.get((go_name(name), field), {})
             required = 'required' if field in schema.get('required', []) else ''
             default = json.dumps(value['default']) if 'default' in value else ''
             yield name, field, schema_type(value), required, default, compact(more) if more else ''

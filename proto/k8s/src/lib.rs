@@ -8,5 +8,6 @@
 
 pub use k8s_openapi;
 
+pub mod gates;
 pub mod tables;
 pub mod version;

@@ -8,7 +8,7 @@
 use crate::types::CommandBody;
 
 /// The highest feature level that this version supports.
-pub const FEATURE_LEVEL_MAX: u32 = 5;
+pub const FEATURE_LEVEL_MAX: u32 = 6;
 
 /// Something that an earlier version cannot read, or a change in what `apply` does with a command. It may only be used
 /// once the replicated level has reached [`Feature::level`].
@@ -35,11 +35,14 @@ pub enum Feature {
     /// The setting `preview` and the feature gates that came with it. An earlier server would ignore all gates, and drop the
     /// certificates from the volumes of new pods.
     Preview,
+    /// The feature gates and settings that came after the preview. An earlier server would ignore such a setting, and all gates
+    /// if the list names one that it does not know.
+    LaterSettings,
 }
 
 impl Feature {
     /// Every feature.
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::LeveledSnapshots,
         Self::AccessSettings,
         Self::IngressAnnotations,
@@ -48,6 +51,7 @@ impl Feature {
         Self::Witnesses,
         Self::Images,
         Self::Preview,
+        Self::LaterSettings,
     ];
 
     /// The lowest level at which the feature may be used.
@@ -58,6 +62,7 @@ impl Feature {
             Self::IngressAnnotations => 3,
             Self::Datasets | Self::CompactState | Self::Witnesses | Self::Images => 4,
             Self::Preview => 5,
+            Self::LaterSettings => 6,
         }
     }
 }

@@ -1,6 +1,7 @@
 //! What each feature gate brings.
 
 use json_tree::Value;
+use schema::preview::DefinitionField;
 
 /// A feature gate of upstream that a cluster can enable.
 #[derive(Debug)]
@@ -18,14 +19,28 @@ pub struct FeatureGate {
     pub(super) pod_fields: &'static [&'static str],
     /// Other fields of a spec.
     pub(super) fields: &'static [GatedField],
+    /// Fields that only the next release has. They are known only with the preview.
+    pub(super) preview_fields: &'static [DefinitionField<'static>],
     /// Fields that may be 0, with the name of their resource in the store. The strategy requires at least 1.
     pub(super) zeros: &'static [(&'static str, &'static str)],
-    /// What it changes in the controllers or the scheduler, beyond acting on its resources and fields.
+    /// What it changes in a component, beyond acting on its resources and fields.
     pub(super) behavior: Option<GatedBehavior>,
     /// Whether the next release of Kubernetes enables it by default.
     pub(super) is_in_preview: bool,
-    /// Whether servers from before the preview know it.
-    pub(super) is_older: bool,
+    /// Since when servers know it.
+    pub(super) age: GateAge,
+}
+
+/// Since when servers know the name of a gate. An earlier server ignores the whole list that has the name.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum GateAge {
+    /// All servers know it.
+    #[default]
+    BeforePreview,
+    /// It came with the setting `preview`.
+    WithPreview,
+    /// It came later, as did the names of the gates that cannot be changed.
+    AfterPreview,
 }
 
 /// A field that is dropped without its gate, and gets a default with it.
@@ -44,7 +59,31 @@ pub enum GatedBehavior {
     ReportUnusedClaims,
     /// The scheduler prefers the nodes with the most storage for a pod's new volumes.
     ScoreStorage,
+    /// Admission webhooks are not called for token reviews and access reviews.
+    HideReviewsFromWebhooks,
+    /// An autoscaler has a generation, and its status names the observed one.
+    CountAutoscalerGenerations,
+    /// Huge pages do not count as available memory for evictions.
+    SubtractHugePages,
+    /// A server reads webhooks and admission policies from files.
+    ReadAdmissionManifests,
+    /// A node can protect and throttle the memory of containers.
+    ProtectMemory,
+    /// Pod-level resources get their defaults after mutating admission.
+    DefaultPodResourcesLate,
+    /// With empty pod-level resources, the containers decide the QoS class.
+    IgnoreEmptyPodResources,
+    /// A node lists its pods to local programs.
+    ServePodsApi,
+    /// An autoscaler is not handled again until the cache shows its last status.
+    AwaitAutoscalerStatus,
+    /// A watch that begins with all objects can be compressed.
+    CompressWatchLists,
 }
+
+/// The fields of the next release that the preview stores without a gate. Upstream's kubelets report this one.
+pub(super) const UNGATED_PREVIEW_FIELDS: &[DefinitionField<'static>] =
+    &[("io.k8s.api.core.v1.NodeSystemInfo", "runningInUserNamespace")];
 
 const NEW: FeatureGate = FeatureGate {
     name: "",
@@ -53,18 +92,24 @@ const NEW: FeatureGate = FeatureGate {
     needs: None,
     pod_fields: &[],
     fields: &[],
+    preview_fields: &[],
     zeros: &[],
     behavior: None,
     is_in_preview: true,
-    is_older: false,
+    age: GateAge::WithPreview,
 };
 
 const OLDER: FeatureGate = FeatureGate {
-    is_older: true,
+    age: GateAge::BeforePreview,
     ..NEW
 };
 
-/// All gates, in the order of their names. Upstream has them off by default.
+const LATER: FeatureGate = FeatureGate {
+    age: GateAge::AfterPreview,
+    ..NEW
+};
+
+/// All gates, in the order of their names. The served release has them off by default, or lacks them.
 pub const GATES: &[FeatureGate] = &[
     FeatureGate {
         name: "ClusterTrustBundle",
@@ -83,6 +128,11 @@ pub const GATES: &[FeatureGate] = &[
         resources: &[("resource.k8s.io", "v1beta2", "devicetaintrules")],
         roles: include_str!("taint_rules.txt"),
         ..NEW
+    },
+    FeatureGate {
+        name: "ExcludeAdmissionWebhookVirtualResources",
+        behavior: Some(GatedBehavior::HideReviewsFromWebhooks),
+        ..LATER
     },
     FeatureGate {
         name: "GangScheduling",
@@ -104,9 +154,28 @@ pub const GATES: &[FeatureGate] = &[
         ..OLDER
     },
     FeatureGate {
+        name: "HPAGeneration",
+        preview_fields: &[(
+            "io.k8s.api.autoscaling.v2.HorizontalPodAutoscalerCondition",
+            "observedGeneration",
+        )],
+        behavior: Some(GatedBehavior::CountAutoscalerGenerations),
+        ..LATER
+    },
+    FeatureGate {
         name: "HPAScaleToZero",
         zeros: &[("horizontalpodautoscalers.autoscaling", "spec.minReplicas")],
         ..NEW
+    },
+    FeatureGate {
+        name: "HugepageAwareEviction",
+        behavior: Some(GatedBehavior::SubtractHugePages),
+        ..LATER
+    },
+    FeatureGate {
+        name: "ManifestBasedAdmissionControlConfig",
+        behavior: Some(GatedBehavior::ReadAdmissionManifests),
+        ..LATER
     },
     FeatureGate {
         name: "MaxUnavailableStatefulSet",
@@ -116,6 +185,11 @@ pub const GATES: &[FeatureGate] = &[
             default: || Value::from(1_i64),
         }],
         ..OLDER
+    },
+    FeatureGate {
+        name: "MemoryQoS",
+        behavior: Some(GatedBehavior::ProtectMemory),
+        ..LATER
     },
     FeatureGate {
         name: "PersistentVolumeClaimUnusedSinceTime",
@@ -128,6 +202,26 @@ pub const GATES: &[FeatureGate] = &[
         roles: include_str!("pod_certificates.txt"),
         pod_fields: &["volumes.*.projected.sources.*.podCertificate"],
         ..NEW
+    },
+    FeatureGate {
+        name: "PodLevelResourcesFixDefaulting",
+        behavior: Some(GatedBehavior::DefaultPodResourcesLate),
+        ..LATER
+    },
+    FeatureGate {
+        name: "PodLevelResourcesFixKubeletQOSClass",
+        behavior: Some(GatedBehavior::IgnoreEmptyPodResources),
+        ..LATER
+    },
+    FeatureGate {
+        name: "PodsAPI",
+        behavior: Some(GatedBehavior::ServePodsApi),
+        ..LATER
+    },
+    FeatureGate {
+        name: "StaleControllerConsistencyHPA",
+        behavior: Some(GatedBehavior::AwaitAutoscalerStatus),
+        ..LATER
     },
     FeatureGate {
         name: "StorageCapacityScoring",
@@ -148,5 +242,10 @@ pub const GATES: &[FeatureGate] = &[
             default: || Value::from(false),
         }],
         ..NEW
+    },
+    FeatureGate {
+        name: "WatchListCompression",
+        behavior: Some(GatedBehavior::CompressWatchLists),
+        ..LATER
     },
 ];

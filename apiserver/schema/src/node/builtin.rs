@@ -6,7 +6,7 @@
 use std::collections::HashMap;
 use std::sync::{LazyLock, OnceLock, RwLock};
 
-use k8s::tables::{self, FieldRow, Omission};
+use k8s::tables::{self, ApiRelease, FieldRow, Omission};
 
 use super::{
     ChildSchema, ListSchema, MapSchema, PatchStrategy, Schema, SchemaShape, StructField, StructSchema,
@@ -14,24 +14,42 @@ use super::{
 use crate::list_kind::ListKind;
 use crate::{JsonObject, Tree};
 
-static BUILT: LazyLock<RwLock<HashMap<&'static str, &'static Schema>>> = LazyLock::new(RwLock::default);
+type BuiltDefinitions = LazyLock<RwLock<HashMap<&'static str, &'static Schema>>>;
+
+static SERVED: BuiltDefinitions = LazyLock::new(RwLock::default);
+static PREVIEW: BuiltDefinitions = LazyLock::new(RwLock::default);
 
 /// Returns the schema of a built-in kind.
 pub fn kind(group: &str, version: &str, kind: &str) -> Option<&'static Schema> {
-    definition(tables::definition_of_kind(group, version, kind)?)
+    kind_in(ApiRelease::Served, group, version, kind)
+}
+
+/// Like [`kind`], with the fields of a release.
+pub fn kind_in(release: ApiRelease, group: &str, version: &str, kind: &str) -> Option<&'static Schema> {
+    definition_in(release, tables::definition_of_kind(group, version, kind)?)
 }
 
 /// Returns the schema of a definition by its OpenAPI name (`io.k8s.api.core.v1.Pod`).
 pub fn definition(name: &str) -> Option<&'static Schema> {
-    if let Some(schema) = BUILT.read().expect("no writer panics").get(name) {
+    definition_in(ApiRelease::Served, name)
+}
+
+/// Like [`definition`], with the fields of a release.
+pub fn definition_in(release: ApiRelease, name: &str) -> Option<&'static Schema> {
+    let built = match release {
+        ApiRelease::Served => &SERVED,
+        ApiRelease::Preview => &PREVIEW,
+    };
+
+    if let Some(schema) = built.read().expect("no writer panics").get(name) {
         return Some(schema);
     }
 
-    let (name, schema) = build(name)?;
+    let (name, schema) = build(release, name)?;
 
     // Two threads may build the same definition. Both get the address of the one that is inserted first.
     Some(
-        BUILT
+        built
             .write()
             .expect("no writer panics")
             .entry(name)
@@ -39,11 +57,11 @@ pub fn definition(name: &str) -> Option<&'static Schema> {
     )
 }
 
-fn build(name: &str) -> Option<(&'static str, Schema)> {
-    let name = tables::static_name(name)?;
-    let mut rows = tables::definition(name);
+fn build(release: ApiRelease, name: &str) -> Option<(&'static str, Schema)> {
+    let name = release.static_name(name)?;
+    let mut rows = release.definition(name);
     let own = rows.next()?;
-    let shape = special(name).unwrap_or_else(|| structure(name, own, rows));
+    let shape = special(name).unwrap_or_else(|| structure(release, name, own, rows));
 
     Some((
         name,
@@ -52,6 +70,7 @@ fn build(name: &str) -> Option<(&'static str, Schema)> {
             go: go_of(name).into(),
             shape,
             custom: None,
+            release,
         },
     ))
 }
@@ -60,7 +79,7 @@ fn build(name: &str) -> Option<(&'static str, Schema)> {
 fn special(name: &str) -> Option<SchemaShape> {
     const APIEXTENSIONS: &str = "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.";
     const PROPS: &str = "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.JSONSchemaProps";
-    let props = || ChildSchema::Named(PROPS, OnceLock::new());
+    let props = || ChildSchema::Named(PROPS, ApiRelease::Served, OnceLock::new());
 
     if let Some(last) = name.strip_prefix(APIEXTENSIONS) {
         return match last {
@@ -98,6 +117,7 @@ fn plain(go: &str, shape: SchemaShape) -> ChildSchema {
         go: go.to_owned().into(),
         shape,
         custom: None,
+        release: ApiRelease::Served,
     }))
 }
 
@@ -111,9 +131,14 @@ fn list(go: &str, item: ChildSchema) -> ChildSchema {
     )
 }
 
-fn structure(name: &str, own: FieldRow, rows: impl Iterator<Item = FieldRow>) -> SchemaShape {
-    let omissions = omissions(name);
-    let mut fields: Vec<StructField> = rows.map(|row| field(name, row, &omissions)).collect();
+fn structure(
+    release: ApiRelease,
+    name: &str,
+    own: FieldRow,
+    rows: impl Iterator<Item = FieldRow>,
+) -> SchemaShape {
+    let omissions = omissions(release, name);
+    let mut fields: Vec<StructField> = rows.map(|row| field(release, name, row, &omissions)).collect();
     fields.sort_by(|a, b| a.name.cmp(&b.name));
 
     let always = (0..fields.len())
@@ -145,10 +170,15 @@ fn always_printed(field: &StructField) -> bool {
     !omission.omit_empty || (!omission.pointer && matches!(field.child, ChildSchema::Named(..)))
 }
 
-fn field(definition: &str, row: FieldRow, omissions: &HashMap<&'static str, Omission>) -> StructField {
+fn field(
+    release: ApiRelease,
+    definition: &str,
+    row: FieldRow,
+    omissions: &HashMap<&'static str, Omission>,
+) -> StructField {
     let extensions = extensions(row.extensions);
     let named = tables::go_type(definition, row.name);
-    let mut child = child_of(row.ty);
+    let mut child = child_of(release, row.ty);
 
     if let ChildSchema::Owned(schema) = &mut child {
         if let Some(go) = named {
@@ -173,6 +203,7 @@ fn field(definition: &str, row: FieldRow, omissions: &HashMap<&'static str, Omis
         }),
         strategy: strategy(&extensions),
         atomic: extensions.get("map-type").map(|kind| kind == "atomic"),
+        is_preview: tables::preview_definition(definition).any(|added| added.name == row.name),
         zero: OnceLock::new(),
     }
 }
@@ -198,21 +229,26 @@ fn rename(schema: &mut Schema, go: &str) {
 }
 
 /// Returns when the fields of a message are left out, including the fields of embedded messages.
-fn omissions(definition: &str) -> HashMap<&'static str, Omission> {
+fn omissions(release: ApiRelease, definition: &str) -> HashMap<&'static str, Omission> {
     let mut found = HashMap::new();
 
     if let Some((package, name)) = tables::message_name(definition) {
-        collect_omissions(&package, name, &mut found);
+        collect_omissions(release, &package, name, &mut found);
     }
 
     found
 }
 
-fn collect_omissions(package: &str, name: &str, found: &mut HashMap<&'static str, Omission>) {
-    for row in tables::message(package, name) {
+fn collect_omissions(
+    release: ApiRelease,
+    package: &str,
+    name: &str,
+    found: &mut HashMap<&'static str, Omission>,
+) {
+    for row in release.message(package, name) {
         if row.is_embedded() {
             if let Some((package, name)) = row.ty.rsplit_once('.') {
-                collect_omissions(package, name, found);
+                collect_omissions(release, package, name, found);
             }
         } else {
             found.insert(row.name, row.omission);
@@ -280,19 +316,19 @@ fn list_keys(extensions: &JsonObject) -> Vec<Box<str>> {
         .collect()
 }
 
-fn child_of(ty: &'static str) -> ChildSchema {
+fn child_of(release: ApiRelease, ty: &'static str) -> ChildSchema {
     if ty.starts_with("io.") {
-        return ChildSchema::Named(ty, OnceLock::new());
+        return ChildSchema::Named(ty, release, OnceLock::new());
     }
 
     let shape = if let Some(item) = ty.strip_prefix("[]") {
         SchemaShape::List(ListSchema {
-            item: child_of(item),
+            item: child_of(release, item),
             kind: ListKind::Atomic,
         })
     } else if let Some(value) = ty.strip_prefix("map:") {
         SchemaShape::Map(MapSchema {
-            value: child_of(value),
+            value: child_of(release, value),
             atomic: false,
         })
     } else {

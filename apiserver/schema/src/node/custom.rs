@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, OnceLock};
 
-use k8s::tables::Omission;
+use k8s::tables::{ApiRelease, Omission};
 
 use super::{
     ChildSchema, ListSchema, MapSchema, OBJECT_META, PatchStrategy, Schema, SchemaShape, StructField,
@@ -27,6 +27,7 @@ impl Schema {
             go,
             shape,
             custom: Some(Arc::new(structural)),
+            release: ApiRelease::Served,
         }
     }
 }
@@ -93,7 +94,10 @@ fn add_meta(fields: &mut Vec<StructField>) {
     fields.retain(|field| !matches!(&*field.name, "apiVersion" | "kind" | "metadata"));
     fields.push(bare("apiVersion", owned(SchemaShape::String)));
     fields.push(bare("kind", owned(SchemaShape::String)));
-    fields.push(bare("metadata", ChildSchema::Named(OBJECT_META, OnceLock::new())));
+    fields.push(bare(
+        "metadata",
+        ChildSchema::Named(OBJECT_META, ApiRelease::Served, OnceLock::new()),
+    ));
     fields.sort_by(|a, b| a.name.cmp(&b.name));
 }
 
@@ -118,6 +122,7 @@ fn bare(name: &str, child: ChildSchema) -> StructField {
         },
         strategy: PatchStrategy::default(),
         atomic: None,
+        is_preview: false,
         zero: OnceLock::new(),
     }
 }
@@ -132,5 +137,6 @@ fn owned(shape: SchemaShape) -> ChildSchema {
         go: "interface {}".into(),
         shape,
         custom: None,
+        release: ApiRelease::Served,
     }))
 }

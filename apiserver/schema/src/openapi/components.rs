@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 
 use json_tree::json;
-use k8s::tables::{self, Descriptions, FieldRow};
+use k8s::tables::{self, ApiRelease, Descriptions, FieldRow};
 
+use super::enums;
 use crate::{JsonObject, Tree};
 
 /// The package of the definitions that all groups share.
@@ -13,7 +14,7 @@ pub(super) const META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1";
 pub(super) const VERSION_INFO: &str = "io.k8s.apimachinery.pkg.version.Info";
 
 /// Returns the schemas of the definitions in `wanted` and of all definitions that they refer to.
-pub(super) fn closure(wanted: Vec<String>) -> JsonObject {
+pub(super) fn closure(release: ApiRelease, wanted: Vec<String>) -> JsonObject {
     let mut schemas = JsonObject::new();
     let mut open = wanted;
     let mut seen = BTreeSet::new();
@@ -24,15 +25,15 @@ pub(super) fn closure(wanted: Vec<String>) -> JsonObject {
             continue;
         }
 
-        let schema = schema(&name, &descriptions, &mut open);
+        let schema = schema(release, &name, &descriptions, &mut open);
         schemas.insert(name, schema);
     }
 
     schemas
 }
 
-fn schema(name: &str, descriptions: &Descriptions, reached: &mut Vec<String>) -> Tree {
-    let mut rows = tables::definition(name);
+fn schema(release: ApiRelease, name: &str, descriptions: &Descriptions, reached: &mut Vec<String>) -> Tree {
+    let mut rows = release.definition(name);
 
     let Some(own) = rows.next() else {
         return of_root_path(name, reached);
@@ -48,7 +49,7 @@ fn schema(name: &str, descriptions: &Descriptions, reached: &mut Vec<String>) ->
         }
 
         let description = of_list(name, row.name).or_else(|| descriptions.of(name, row.name));
-        properties.insert(row.name.to_owned(), property(row, description, reached));
+        properties.insert(row.name.to_owned(), property(name, row, description, reached));
     }
 
     if let Some(description) = of_list(name, own.name).or_else(|| descriptions.of(name, own.name)) {
@@ -130,7 +131,7 @@ fn texts(names: &str) -> impl Iterator<Item = (&str, &str)> {
     names.split(' ').map(|name| (name, "string"))
 }
 
-fn property(row: FieldRow, description: Option<String>, reached: &mut Vec<String>) -> Tree {
+fn property(owner: &str, row: FieldRow, description: Option<String>, reached: &mut Vec<String>) -> Tree {
     let mut schema = typed(row.ty, reached);
 
     if !row.default.is_empty() {
@@ -144,7 +145,7 @@ fn property(row: FieldRow, description: Option<String>, reached: &mut Vec<String
     }
 
     extend(&mut schema, row.extensions);
-    let values = possible_values(schema.get("enum"));
+    let values = enums::possible_values(owner, row.name, schema.get("enum"));
 
     if description.is_some() || !values.is_empty() {
         schema.insert(
@@ -160,19 +161,6 @@ fn property(row: FieldRow, description: Option<String>, reached: &mut Vec<String
     }
 
     Tree::Object(schema)
-}
-
-/// Returns the last paragraph in the description of an enumeration.
-fn possible_values(values: Option<&Tree>) -> String {
-    let Some(values) = values.and_then(Tree::as_array) else {
-        return String::new();
-    };
-
-    let lines = values.iter().map(|value| format!("\n - `{value}`"));
-
-    std::iter::once("\n\nPossible enum values:".to_owned())
-        .chain(lines)
-        .collect()
 }
 
 fn typed(ty: &str, reached: &mut Vec<String>) -> JsonObject {
@@ -243,6 +231,17 @@ fn extend(schema: &mut JsonObject, extensions: &str) {
         match name.as_str() {
             "enum" => {
                 schema.insert(name, value);
+            }
+            "item-enum" => {
+                let key = if schema.contains_key("items") {
+                    "items"
+                } else {
+                    "additionalProperties"
+                };
+
+                if let Some(item) = schema.get_mut(key) {
+                    item["enum"] = value;
+                }
             }
             "gvk" => {
                 let kinds: Vec<Tree> = value

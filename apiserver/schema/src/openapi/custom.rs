@@ -5,7 +5,7 @@
 use std::sync::LazyLock;
 
 use json_tree::json;
-use k8s::tables::Descriptions;
+use k8s::tables::{ApiRelease, Descriptions};
 
 use super::components::{self, META, reference};
 use super::operations::DocumentedResource;
@@ -114,7 +114,7 @@ fn parts<'a>(
     }
 
     wanted.retain(|name| !own.contains_key(name));
-    let mut schemas = components::closure(wanted);
+    let mut schemas = components::closure(ApiRelease::Served, wanted);
     schemas.extend(own);
     (all_paths, schemas)
 }
@@ -347,7 +347,7 @@ mod tests {
 
     #[test]
     fn version_2_has_a_simpler_schema() {
-        let mut document = v2::document(&[], &[]);
+        let mut document = v2::document(ApiRelease::Served, &[], &[]);
         add_to_v2(&mut document, std::iter::once(widget()));
         let widget = &document["definitions"]["com.example.v1.Widget"]["properties"];
         let spec = &widget["spec"]["properties"];
@@ -364,7 +364,7 @@ mod tests {
     #[test]
     fn version_2_lists_no_fields_of_an_object_with_unknown_ones() {
         let schema = json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true});
-        let mut document = v2::document(&[], &[]);
+        let mut document = v2::document(ApiRelease::Served, &[], &[]);
 
         add_to_v2(
             &mut document,

@@ -9,6 +9,7 @@
 
 mod components;
 pub mod custom;
+mod enums;
 pub mod gnostic;
 mod operations;
 mod parameters;
@@ -18,14 +19,14 @@ pub mod v2;
 use std::fmt::Write as _;
 
 use json_tree::json;
-use k8s::tables::ResourceRow;
+use k8s::tables::{ApiRelease, ResourceRow};
 use sha2::{Digest, Sha256};
 
 use crate::Tree;
 
 /// Returns the OpenAPI v3 document with these resources, and with the paths in `plain`, which belong to no resource and end
 /// with a slash.
-pub fn document(resources: &[&ResourceRow], plain: &[&str]) -> Tree {
+pub fn document(release: ApiRelease, resources: &[&ResourceRow], plain: &[&str]) -> Tree {
     let mut wanted = Vec::new();
     let mut paths = plain::paths(plain, &mut wanted);
 
@@ -38,7 +39,7 @@ pub fn document(resources: &[&ResourceRow], plain: &[&str]) -> Tree {
 
     // The macro would copy these large parts.
     document["paths"] = Tree::Object(paths);
-    document["components"]["schemas"] = Tree::Object(components::closure(wanted));
+    document["components"]["schemas"] = Tree::Object(components::closure(release, wanted));
     document
 }
 
@@ -84,6 +85,7 @@ mod tests {
 
     fn apps() -> Tree {
         document(
+            ApiRelease::Served,
             &[resource("apps", "v1", "deployments").expect("served")],
             &["/apis/apps/v1/"],
         )
@@ -144,8 +146,32 @@ mod tests {
 
         assert_eq!(
             values.map(|(_, values)| values.lines().next()),
-            Some(Some(" - `\"Equal\"`"))
+            Some(Some(" - `\"Equal\"` The taint must have this value."))
         );
+    }
+
+    #[test]
+    fn the_items_of_lists_and_the_values_of_maps_have_their_enumerations() {
+        let schemas = &apps()["components"]["schemas"];
+        let modes = &schemas["io.k8s.api.core.v1.PersistentVolumeClaimSpec"]["properties"]["accessModes"];
+
+        assert_eq!(
+            modes["items"]["enum"],
+            json!([
+                "ReadOnlyMany",
+                "ReadWriteMany",
+                "ReadWriteOnce",
+                "ReadWriteOncePod"
+            ])
+        );
+
+        assert_eq!(modes.get("enum"), None);
+
+        let claims = resource("", "v1", "persistentvolumeclaims").expect("served");
+        let document = v2::document(ApiRelease::Served, &[claims], &[]);
+        let status = &document["definitions"]["io.k8s.api.core.v1.PersistentVolumeClaimStatus"];
+        let values = &status["properties"]["allocatedResourceStatuses"]["additionalProperties"];
+        assert_eq!(values["enum"][0], "ControllerResizeInProgress");
     }
 
     #[test]

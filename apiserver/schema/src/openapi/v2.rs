@@ -7,14 +7,14 @@
 //! Upstream: `k8s.io/kube-openapi/pkg/builder`.
 
 use json_tree::json;
-use k8s::tables::ResourceRow;
+use k8s::tables::{ApiRelease, ResourceRow};
 
 use super::operations::{MEDIA_TYPES, PATCH_TYPES};
 use super::{components, info, operations, plain, security};
 use crate::{JsonObject, Tree};
 
 /// Returns the document with all served resources, and with the paths in `plain`, which belong to no resource.
-pub fn document(resources: &[&ResourceRow], plain: &[&str]) -> Tree {
+pub fn document(release: ApiRelease, resources: &[&ResourceRow], plain: &[&str]) -> Tree {
     let mut wanted = Vec::new();
     let mut paths = each(plain::paths(plain, &mut wanted), path_item);
 
@@ -29,7 +29,7 @@ pub fn document(resources: &[&ResourceRow], plain: &[&str]) -> Tree {
 
     // The macro would copy these large parts.
     document["paths"] = Tree::Object(paths);
-    document["definitions"] = Tree::Object(each(components::closure(wanted), schema));
+    document["definitions"] = Tree::Object(each(components::closure(release, wanted), schema));
     document
 }
 
@@ -183,6 +183,7 @@ mod tests {
 
     fn all() -> Tree {
         document(
+            ApiRelease::Served,
             &tables::resources().iter().collect::<Vec<_>>(),
             &["/version/", "/api/", "/apis/"],
         )

@@ -8,7 +8,7 @@
 use std::borrow::Cow;
 use std::sync::OnceLock;
 
-use k8s::tables::Omission;
+use k8s::tables::{ApiRelease, Omission};
 
 use super::PatchError;
 use crate::Tree;
@@ -208,6 +208,7 @@ pub fn operations_schema() -> &'static Schema {
             go: "[]handlers.jsonPatchOp".into(),
             shape: list,
             custom: None,
+            release: ApiRelease::Served,
         }
     })
 }
@@ -218,6 +219,7 @@ fn node(go: &str, shape: SchemaShape) -> ChildSchema {
         go: go.to_owned().into(),
         shape,
         custom: None,
+        release: ApiRelease::Served,
     }))
 }
 
@@ -234,6 +236,7 @@ fn field(name: &str, child: ChildSchema) -> StructField {
         },
         strategy: PatchStrategy::default(),
         atomic: None,
+        is_preview: false,
         zero: OnceLock::new(),
     }
 }

@@ -1,6 +1,7 @@
 //! Decodes protobuf messages.
 
 use json_tree::{Map, Value as Tree};
+use k8s::tables::ApiRelease;
 
 use super::message::{
     self, Cardinality, FieldDescriptor, FieldType, MessageDescriptor, MessageRef, SchemaAlternative,
@@ -18,7 +19,15 @@ pub(super) const DEPTH_MAX: usize = 64;
 /// # Errors
 /// The table has no such message, or the bytes are malformed.
 pub fn decode(definition: &str, bytes: &[u8]) -> Result<Tree, ProtobufError> {
-    let message = message::of_definition(definition)
+    decode_in(ApiRelease::Served, definition, bytes)
+}
+
+/// Like [`decode`], with the fields of a release.
+///
+/// # Errors
+/// The table has no such message, or the bytes are malformed.
+pub fn decode_in(release: ApiRelease, definition: &str, bytes: &[u8]) -> Result<Tree, ProtobufError> {
+    let message = message::of_definition(release, definition)
         .ok_or_else(|| ProtobufError::UnknownMessage(definition.to_owned()))?;
 
     let mut object = Map::new();

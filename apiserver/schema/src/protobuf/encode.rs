@@ -10,6 +10,7 @@
 //! ```
 
 use json_tree::Value as Tree;
+use k8s::tables::ApiRelease;
 
 use super::message::{
     self, Cardinality, FieldDescriptor, FieldType, MessageDescriptor, MessageRef, SchemaAlternative,
@@ -46,7 +47,15 @@ impl ProtobufEncoder {
     /// # Errors
     /// The table has no such message.
     pub fn of(definition: &str) -> Result<Self, ProtobufError> {
-        let message = message::of_definition(definition)
+        Self::of_release(ApiRelease::Served, definition)
+    }
+
+    /// Like [`Self::of`], with the fields of a release.
+    ///
+    /// # Errors
+    /// The table has no such message.
+    pub fn of_release(release: ApiRelease, definition: &str) -> Result<Self, ProtobufError> {
+        let message = message::of_definition(release, definition)
             .ok_or_else(|| ProtobufError::UnknownMessage(definition.to_owned()))?;
 
         Ok(Self(message))

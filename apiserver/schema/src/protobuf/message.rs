@@ -1,9 +1,9 @@
 //! The fields of a message. They are read from the table when a message is first used, and kept.
 
 use std::collections::HashMap;
-use std::sync::{OnceLock, RwLock};
+use std::sync::{LazyLock, OnceLock, RwLock};
 
-use k8s::tables::{self, Omission};
+use k8s::tables::{self, ApiRelease, Omission};
 
 use super::wire::WireValue;
 use crate::node::{NAMES_MAX, NameIndex, Schema};
@@ -157,6 +157,7 @@ impl SchemaAlternative {
 /// A message by name. It is looked up when it is first needed, because messages can contain themselves.
 pub(super) struct MessageRef {
     name: &'static str,
+    release: ApiRelease,
     message: OnceLock<Option<&'static MessageDescriptor>>,
 }
 
@@ -164,7 +165,7 @@ impl MessageRef {
     pub(super) fn get(&self) -> Option<&'static MessageDescriptor> {
         *self
             .message
-            .get_or_init(|| message(self.name.strip_prefix("k8s.io.")?))
+            .get_or_init(|| message(self.release, self.name.strip_prefix("k8s.io.")?))
     }
 }
 
@@ -176,14 +177,20 @@ impl std::fmt::Debug for MessageRef {
 }
 
 /// Returns the message of a definition (`io.k8s.api.core.v1.Pod`).
-pub(super) fn of_definition(definition: &str) -> Option<&'static MessageDescriptor> {
-    message(definition.strip_prefix("io.k8s.")?)
+pub(super) fn of_definition(release: ApiRelease, definition: &str) -> Option<&'static MessageDescriptor> {
+    message(release, definition.strip_prefix("io.k8s.")?)
 }
 
 /// Returns a message by its name without the domain (`api.core.v1.Pod`).
-fn message(path: &str) -> Option<&'static MessageDescriptor> {
-    static KNOWN: OnceLock<RwLock<HashMap<String, &'static MessageDescriptor>>> = OnceLock::new();
-    let known = KNOWN.get_or_init(RwLock::default);
+fn message(release: ApiRelease, path: &str) -> Option<&'static MessageDescriptor> {
+    type KnownMessages = LazyLock<RwLock<HashMap<String, &'static MessageDescriptor>>>;
+    static SERVED: KnownMessages = LazyLock::new(RwLock::default);
+    static PREVIEW: KnownMessages = LazyLock::new(RwLock::default);
+
+    let known = match release {
+        ApiRelease::Served => &SERVED,
+        ApiRelease::Preview => &PREVIEW,
+    };
 
     if let Some(message) = known.read().expect("no reader panics").get(path) {
         return Some(message);
@@ -191,8 +198,9 @@ fn message(path: &str) -> Option<&'static MessageDescriptor> {
 
     let (package, name) = path.rsplit_once('.')?;
 
-    let mut fields: Vec<FieldDescriptor> = tables::message(&format!("k8s.io.{package}"), name)
-        .map(field)
+    let mut fields: Vec<FieldDescriptor> = release
+        .message(&format!("k8s.io.{package}"), name)
+        .map(|row| field(release, row))
         .collect();
 
     if fields.is_empty() {
@@ -220,8 +228,8 @@ fn message(path: &str) -> Option<&'static MessageDescriptor> {
     )
 }
 
-fn field(row: tables::MessageRow) -> FieldDescriptor {
-    let (cardinality, ty) = typed(row.ty);
+fn field(release: ApiRelease, row: tables::MessageRow) -> FieldDescriptor {
+    let (cardinality, ty) = typed(release, row.ty);
 
     // An embedded struct without a JSON name is inlined, too.
     let inline = row.is_embedded();
@@ -237,36 +245,37 @@ fn field(row: tables::MessageRow) -> FieldDescriptor {
     }
 }
 
-fn typed(text: &'static str) -> (Cardinality, FieldType) {
+fn typed(release: ApiRelease, text: &'static str) -> (Cardinality, FieldType) {
     if let Some(values) = text
         .strip_prefix("map<string,")
         .and_then(|rest| rest.strip_suffix('>'))
     {
         return match values.split_once("=[]") {
-            Some((_, item)) => (Cardinality::MapOfWrappedLists, scalar(item)),
-            None => (Cardinality::Map, scalar(values)),
+            Some((_, item)) => (Cardinality::MapOfWrappedLists, scalar(release, item)),
+            None => (Cardinality::Map, scalar(release, values)),
         };
     }
 
     if let Some(item) = text.strip_prefix("[]") {
-        return (Cardinality::List, scalar(item));
+        return (Cardinality::List, scalar(release, item));
     }
 
     match text.split_once("=[]") {
         // A named list of messages is a repeated field. A named list of strings is wrapped.
-        Some((_, item)) if item.contains('.') => (Cardinality::List, scalar(item)),
-        Some((_, item)) => (Cardinality::WrappedList, scalar(item)),
-        None => (Cardinality::One, scalar(text)),
+        Some((_, item)) if item.contains('.') => (Cardinality::List, scalar(release, item)),
+        Some((_, item)) => (Cardinality::WrappedList, scalar(release, item)),
+        None => (Cardinality::One, scalar(release, text)),
     }
 }
 
-fn scalar(text: &'static str) -> FieldType {
+fn scalar(release: ApiRelease, text: &'static str) -> FieldType {
     const EITHER: &str = "k8s.io.apiextensions-apiserver.pkg.apis.apiextensions.v1.JSONSchemaProps";
 
     // Fields are kept until the process ends, and so are their links.
     let link = |name| -> &'static MessageRef {
         Box::leak(Box::new(MessageRef {
             name,
+            release,
             message: OnceLock::new(),
         }))
     };

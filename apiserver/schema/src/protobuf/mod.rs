@@ -19,7 +19,7 @@ mod text;
 mod unknown;
 pub(crate) mod wire;
 
-pub use decode::decode;
+pub use decode::{decode, decode_in};
 pub use encode::{ProtobufEncoder, encode};
 pub use envelope::{MAGIC, ProtobufEnvelope, unwrap, wrap, wrap_parts};
 pub use one_pass::ordinary;

@@ -21,7 +21,7 @@ pub fn ordinary(schema: &Schema, bytes: &[u8]) -> Option<ConformedObject> {
 
     let tree = structure(
         &mut assembly,
-        Some(message::of_definition(&schema.name)?),
+        Some(message::of_definition(schema.release, &schema.name)?),
         schema,
         bytes,
     )?;
@@ -196,7 +196,7 @@ fn is_canonical(ty: FieldType, shape: &SchemaShape) -> bool {
 }
 
 fn layout(message: &'static MessageDescriptor, schema: &Schema) -> Option<MessageLayout> {
-    let schema = crate::definition(&schema.name)?;
+    let schema = crate::definition_in(schema.release, &schema.name)?;
 
     Some(MessageLayout {
         schema,

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use k8s::tables::ApiRelease;
+
 use super::decode::DEPTH_MAX;
 use super::message::{self, Cardinality, FieldType, MessageDescriptor};
 use super::wire::{WireReader, WireValue};
@@ -15,7 +17,7 @@ pub fn unknown_fields(definition: &str, bytes: &[u8]) -> BTreeSet<String> {
     let mut paths = BTreeSet::new();
 
     search(
-        message::of_definition(definition),
+        message::of_definition(ApiRelease::Served, definition),
         bytes,
         &mut Vec::new(),
         &mut paths,

@@ -4,6 +4,7 @@ use super::{AdmissionOperation, PluginRequest};
 use crate::resources::settings::{LiveSettings, NAME, OF_ACCESS, TokenSettings, receivers};
 use crate::resources::status::{ApiError, ApiResult};
 use api_objects::{datasets, images, volume_backups};
+use kinds::gates::GateAge;
 use kinds::{field, tree};
 use mvcc::Feature;
 use schema::Tree;
@@ -108,16 +109,18 @@ fn conflicts(
         given.for_each(|name| refuse(name, UNCOMMITTED.to_owned()));
     }
 
-    if lacks(Feature::Preview) {
-        let given = [
-            ("preview", object["data"].get("preview").is_some()),
-            ("feature-gates", wanted.gates.lists_newer()),
-        ];
+    if lacks(Feature::Preview) && object["data"].get("preview").is_some() {
+        refuse("preview", UNCOMMITTED.to_owned());
+    }
 
-        given
-            .into_iter()
-            .filter(|(_, is_given)| *is_given)
-            .for_each(|(name, _)| refuse(name, UNCOMMITTED.to_owned()));
+    let lacks_gates = match wanted.gates.newest_listed() {
+        GateAge::BeforePreview => false,
+        GateAge::WithPreview => lacks(Feature::Preview),
+        GateAge::AfterPreview => lacks(Feature::LaterSettings),
+    };
+
+    if lacks_gates {
+        refuse("feature-gates", UNCOMMITTED.to_owned());
     }
 
     if lacks(Feature::AccessSettings) {

@@ -357,12 +357,16 @@ fn hash(catalog: &Catalog, path: &str) -> String {
         .map(|objects| objects.definition.identity.as_str())
         .collect();
 
-    schema::openapi::hash(
-        env!("CARGO_PKG_VERSION"),
-        path,
-        &resources(catalog, path),
-        &custom,
-    )
+    let built_in = resources(catalog, path);
+
+    // Clients keep a document for as long as its hash stays, and the preview adds fields to the built-in kinds.
+    let program = if catalog.gates.is_preview && !built_in.is_empty() {
+        concat!(env!("CARGO_PKG_VERSION"), " with the preview")
+    } else {
+        env!("CARGO_PKG_VERSION")
+    };
+
+    schema::openapi::hash(program, path, &built_in, &custom)
 }
 
 /// A document of version 3, generated on first use.
@@ -374,7 +378,7 @@ fn document(catalog: &Catalog, path: &str, encoding: OpenApiEncoding) -> Compres
         // As in upstream, the document of custom resources does not describe their discovery.
         let is_custom = built_in.is_empty() && group_version(path).is_some();
         let plain: &[&str] = if is_custom { &[] } else { &[&own] };
-        let mut tree = schema::openapi::document(&built_in, plain);
+        let mut tree = schema::openapi::document(catalog.gates.release(), &built_in, plain);
         custom::add(&mut tree, custom(catalog, path).into_iter().map(described));
 
         match encoding {

@@ -99,6 +99,12 @@ fn record(
     wanted: &mut Tree,
     old: Option<&Tree>,
 ) {
+    // Otherwise the writer would own fields that are never stored.
+    context
+        .catalog
+        .gates
+        .drop_preview_fields(&kind.schema, wanted, old);
+
     if sub == Subresource::None {
         context.catalog.gates.set_defaults(&kind.resource, wanted, old);
     }

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use kinds::Subresource;
 use schema::decode::{CompleteError, RemovedFields};
 use schema::patch::{self, PatchError};
-use schema::{Tree, decode};
+use schema::{Schema, Tree, decode};
 use std::sync::Arc;
 
 /// Patches the object in the request path.
@@ -156,6 +156,13 @@ impl ParsedPatch {
                 Err(CompleteError::Type(error)) => return Err(invalid(&shown(), &error.to_string())),
             };
 
+        // The preview or a newer server may have stored fields that are unknown here. They are not the client's mistake.
+        if !unknown.is_empty()
+            && let Some(known) = without_unknown_fields(expected.schema, old)
+        {
+            return self.apply(context, expected, &known, &Tree::Null, validation);
+        }
+
         context.empties.keep(empties);
 
         let complaints: Vec<String> = self
@@ -201,6 +208,17 @@ impl ParsedPatch {
 
         Ok(())
     }
+}
+
+/// A stored object of a built-in kind without the fields that its schema lacks. `None` if it has no such field.
+fn without_unknown_fields(schema: &Schema, stored: &Tree) -> Option<Tree> {
+    if schema.custom.is_some() {
+        return None;
+    }
+
+    let mut known = stored.clone();
+    let unknown = decode::conform(schema, &mut known).ok()?;
+    (!unknown.is_empty()).then_some(known)
 }
 
 fn mismatch(tree: &Tree, patch_type: PatchType) -> String {

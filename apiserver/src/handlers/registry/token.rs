@@ -32,8 +32,10 @@ pub(super) async fn create(
     let accepted = context.accept_object()?;
     let options = WriteOptions::parse(&context.query, WriteVerb::Create)?;
 
-    let schema =
-        schema::kind("authentication.k8s.io", "v1", "TokenRequest").ok_or(ApiError::NoSuchResource)?;
+    let gates = context.catalog.gates;
+
+    let schema = schema::kind_in(gates.release(), "authentication.k8s.io", "v1", "TokenRequest")
+        .ok_or(ApiError::NoSuchResource)?;
 
     let expected = ExpectedKind {
         schema,
@@ -43,6 +45,7 @@ pub(super) async fn create(
     };
 
     let mut wanted = body::decode_as(context, expected, &bytes, options.validation)?.tree;
+    gates.drop_preview_fields(schema, &mut wanted, None);
     super::create::check_namespace(context, kind, &mut wanted)?;
     request::default(&mut wanted);
     managed::on_request(context, expected, Subresource::Token, &options, &mut wanted);

@@ -16,7 +16,7 @@ use kinds::apiextensions::{CustomStrategy, ScalePaths};
 use kinds::resource::version_rank;
 use kinds::{FeatureGates, ResourceDescriptor, Strategy};
 use mvcc::Revision;
-use schema::{Schema, Tree};
+use schema::{ApiRelease, Schema, Tree};
 use std::borrow::Cow;
 use std::cmp::Reverse;
 use std::collections::{HashMap, HashSet};
@@ -127,9 +127,9 @@ pub struct SubresourceInfo {
 
 impl ServedKind {
     /// A built-in kind; `None` if the tables have no schema for it.
-    fn built_in(strategy: &'static dyn Strategy) -> Option<Self> {
+    fn built_in(strategy: &'static dyn Strategy, release: ApiRelease) -> Option<Self> {
         let resource = strategy.resource();
-        let schema = schema::kind(&resource.group, &resource.version, &resource.kind)?;
+        let schema = schema::kind_in(release, &resource.group, &resource.version, &resource.kind)?;
 
         let subresources = SUBRESOURCES
             .iter()
@@ -359,8 +359,17 @@ impl Catalog {
         Self::new(Vec::new(), FeatureGates::default()).with_gates(FeatureGates::default())
     }
 
+    /// The built-in kinds of all gates, with the fields that upstream's servers of the served release store.
+    pub(crate) fn of_upstream() -> Self {
+        Self::built_in().with_built_in(FeatureGates::ALL, ApiRelease::Served)
+    }
+
     /// The same catalog with the built-in kinds of these gates.
     pub fn with_gates(&self, gates: FeatureGates) -> Self {
+        self.with_built_in(gates, gates.release())
+    }
+
+    fn with_built_in(&self, gates: FeatureGates, release: ApiRelease) -> Self {
         let strategies = kinds::all()
             .iter()
             .copied()
@@ -376,9 +385,11 @@ impl Catalog {
             }
 
             // A kind that is already served is reused, so that it keeps its ID.
-            if let Some(known) = self.find_built_in(resource) {
+            if let Some(known) = self.find_built_in(resource)
+                && known.schema.release == release
+            {
                 kinds.push(known.clone());
-            } else if let Some(kind) = ServedKind::built_in(strategy) {
+            } else if let Some(kind) = ServedKind::built_in(strategy, release) {
                 kinds.push(Arc::new(kind));
             }
         }

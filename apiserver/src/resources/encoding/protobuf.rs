@@ -16,7 +16,7 @@ const META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1";
 
 /// The encoder for objects of a kind. Fails if the kind has no protobuf message.
 pub fn encoder(kind: &ServedKind) -> ApiResult<ProtobufEncoder> {
-    ProtobufEncoder::of(&kind.schema.name).map_err(|_| no_message())
+    ProtobufEncoder::of_release(kind.schema.release, &kind.schema.name).map_err(|_| no_message())
 }
 
 /// The encoder for PartialObjectMetadata.
@@ -188,7 +188,8 @@ pub fn decode(schema: &Schema, body: &[u8]) -> Result<Tree, String> {
     }
 
     let envelope = protobuf::unwrap(body).map_err(|error| error.to_string())?;
-    let mut tree = protobuf::decode(&schema.name, envelope.raw).map_err(|error| error.to_string())?;
+    let mut tree =
+        protobuf::decode_in(schema.release, &schema.name, envelope.raw).map_err(|error| error.to_string())?;
 
     if !envelope.api_version.is_empty() {
         tree["apiVersion"] = json!(envelope.api_version);

@@ -143,6 +143,8 @@ impl LiveSettings {
             }
         }
 
+        // One unknown name must not turn off the other gates.
+        settings.gates = kinds::FeatureGates::from_settings(|name| stored["data"][name].as_str());
         settings
     }
 

@@ -7,6 +7,8 @@ use super::text::block;
 
 static FIELDS: &str = include_str!("../../tables/openapi-fields.tsv");
 static GO_TYPES: &str = include_str!("../../tables/go-types.tsv");
+static PREVIEW_FIELDS: &str = include_str!("../../tables/preview/openapi-fields.tsv");
+static PREVIEW_GO_TYPES: &str = include_str!("../../tables/preview/go-types.tsv");
 
 /// A row of the table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -29,6 +31,11 @@ pub fn definition(name: &str) -> impl Iterator<Item = FieldRow> + use<> {
     block(FIELDS, name).lines().map(field_row)
 }
 
+/// Returns the rows that the next release adds to a definition, which are all rows of a new one.
+pub fn preview_definition(name: &str) -> impl Iterator<Item = FieldRow> + use<> {
+    block(PREVIEW_FIELDS, name).lines().map(field_row)
+}
+
 fn field_row(line: &'static str) -> FieldRow {
     let mut columns = line.split('\t').skip(1);
     let mut next = || columns.next().unwrap_or("");
@@ -45,6 +52,12 @@ fn field_row(line: &'static str) -> FieldRow {
 /// Returns the name of a definition as a static string, or `None` if there is no such definition.
 pub fn static_name(name: &str) -> Option<&'static str> {
     let block = block(FIELDS, name);
+    block.split_once('\t').map(|(name, _)| name)
+}
+
+/// Like [`static_name`], for a definition that the next release adds or extends.
+pub(super) fn preview_name(name: &str) -> Option<&'static str> {
+    let block = block(PREVIEW_FIELDS, name);
     block.split_once('\t').map(|(name, _)| name)
 }
 
@@ -96,7 +109,9 @@ pub fn definition_of_kind(group: &str, version: &str, kind: &str) -> Option<&'st
 
 /// Returns the Go type of a field as decoding errors print it, if it cannot be derived from the type column.
 pub fn go_type(definition: &str, field: &str) -> Option<&'static str> {
-    block(GO_TYPES, definition).lines().find_map(|line| {
+    let added = block(PREVIEW_GO_TYPES, definition).lines();
+
+    block(GO_TYPES, definition).lines().chain(added).find_map(|line| {
         let mut columns = line.split('\t').skip(1);
         (columns.next()? == field).then(|| columns.next()).flatten()
     })

@@ -3,6 +3,7 @@
 use super::text::block;
 
 static FIELDS: &str = include_str!("../../tables/proto-fields.tsv");
+static PREVIEW_FIELDS: &str = include_str!("../../tables/preview/proto-fields.tsv");
 
 /// A field of a protobuf message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,6 +38,13 @@ pub struct Omission {
 /// unknown message.
 pub fn message(package: &str, name: &str) -> impl Iterator<Item = MessageRow> + use<> {
     block(FIELDS, &format!("{package}\t{name}"))
+        .lines()
+        .filter_map(row)
+}
+
+/// Returns the fields that the next release adds to a message.
+pub(super) fn preview_message(package: &str, name: &str) -> impl Iterator<Item = MessageRow> + use<> {
+    block(PREVIEW_FIELDS, &format!("{package}\t{name}"))
         .lines()
         .filter_map(row)
 }

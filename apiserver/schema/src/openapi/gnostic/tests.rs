@@ -3,7 +3,7 @@
 use super::*;
 use crate::openapi;
 use crate::protobuf::wire::{WireReader, WireValue};
-use k8s::tables;
+use k8s::tables::{self, ApiRelease};
 use std::collections::BTreeSet;
 
 /// Returns the values of a field that contains bytes.
@@ -46,7 +46,11 @@ fn named<'a>(message: &'a [u8], number: u32, name: &str) -> &'a [u8] {
 }
 
 fn document() -> Tree {
-    openapi::v2::document(&tables::resources().iter().collect::<Vec<_>>(), &["/version/"])
+    openapi::v2::document(
+        ApiRelease::Served,
+        &tables::resources().iter().collect::<Vec<_>>(),
+        &["/version/"],
+    )
 }
 
 /// Collects every `$ref` (field 1) in a v2 schema and its parts.
@@ -163,7 +167,7 @@ fn patch_operations_have_the_dry_run_parameter() {
 #[test]
 fn version_3_distinguishes_references_and_schemas() {
     let resource = tables::resource("apps", "v1", "deployments").expect("served");
-    let bytes = v3(&openapi::document(&[resource], &[]));
+    let bytes = v3(&openapi::document(ApiRelease::Served, &[resource], &[]));
     assert_eq!(at(&bytes, &[1]).map(text), Some("3.0.0"));
     let schemas = at(&bytes, &[5, 1]).expect("schemas");
     let deployment = at(named(schemas, 1, "io.k8s.api.apps.v1.Deployment"), &[1]).expect("a schema");

@@ -9,18 +9,20 @@ use crate::resources::catalog::Catalog;
 use bytes::Bytes;
 use json_tree::{Map, json};
 use k8s::tables::ResourceRow;
-use schema::Tree;
+use kinds::FeatureGates;
 use schema::openapi::custom::add_to_v2;
 use schema::openapi::{gnostic, v2};
+use schema::{ApiRelease, Tree};
 use sha2::{Digest as _, Sha512};
 use std::collections::HashSet;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex};
 
 /// The sections to which every piece adds something.
 const SECTIONS: [&str; 2] = ["paths", "definitions"];
 
-/// What all catalogs of this program have in common.
+/// What all catalogs with the same feature gates have in common.
 struct BuiltIn {
+    gates: FeatureGates,
     /// The start of the document up to its paths, its definitions, and the end.
     json: [Bytes; 3],
     protobuf: Bytes,
@@ -28,12 +30,16 @@ struct BuiltIn {
 }
 
 impl BuiltIn {
-    fn of(catalog: &Catalog) -> &'static Self {
-        static KNOWN: OnceLock<BuiltIn> = OnceLock::new();
-        KNOWN.get_or_init(|| Self::new(built_in(catalog)))
+    fn of(catalog: &Catalog) -> Arc<Self> {
+        static LAST: Mutex<Option<Arc<BuiltIn>>> = Mutex::new(None);
+
+        // Requests wait for the one that makes the piece, because that takes much memory.
+        let mut last = LAST.lock().expect("no panic while the lock is held");
+        last.take_if(|last| last.gates != catalog.gates);
+        Arc::clone(last.get_or_insert_with(|| Arc::new(Self::new(catalog.gates, built_in(catalog)))))
     }
 
-    fn new(document: Tree) -> Self {
+    fn new(gates: FeatureGates, document: Tree) -> Self {
         let definitions = document["definitions"]
             .as_object()
             .into_iter()
@@ -60,6 +66,7 @@ impl BuiltIn {
         ];
 
         Self {
+            gates,
             json: json.map(|text| pack(text.as_bytes())),
             protobuf,
             definitions,
@@ -76,7 +83,11 @@ pub(crate) fn built_in(catalog: &Catalog) -> Tree {
 
     let resources: Vec<&ResourceRow> = paths.iter().flat_map(|path| resources(catalog, path)).collect();
     let plain: Vec<String> = paths.iter().map(|path| format!("/{path}/")).collect();
-    v2::document(&resources, &plain.iter().map(String::as_str).collect::<Vec<_>>())
+    v2::document(
+        catalog.gates.release(),
+        &resources,
+        &plain.iter().map(String::as_str).collect::<Vec<_>>(),
+    )
 }
 
 /// Whether a path belongs to a group without built-in kinds.
@@ -167,7 +178,7 @@ fn custom_paths(catalog: &Catalog) -> Vec<String> {
 /// What the definitions of a group version add to the document.
 fn part(catalog: &Catalog, path: &str) -> Tree {
     let known = BuiltIn::of(catalog);
-    let mut document = v2::document(&[], &[]);
+    let mut document = v2::document(ApiRelease::Served, &[], &[]);
     add_to_v2(&mut document, custom(catalog, path).into_iter().map(described));
     let definitions = document["definitions"].take();
 
