@@ -179,10 +179,10 @@ impl Schema {
             fields: BTreeMap::new(),
         };
 
-        for row in read(&root().join("proto/k8s/tables/openapi-fields.tsv"))
-            .lines()
-            .skip(1)
-        {
+        let tables = ["openapi-fields.tsv", "preview/openapi-fields.tsv"]
+            .map(|name| read(&root().join("proto/k8s/tables").join(name)));
+
+        for row in tables.iter().flat_map(|table| table.lines().skip(1)) {
             let [owner, field, ty, ..] = row.split('\t').collect::<Vec<_>>()[..] else {
                 continue;
             };

@@ -44,42 +44,17 @@ pub(crate) const FRONT_PROXY: &str = "front-proxy-ca";
 const REVISION_GAP: u64 = 1_000_000_000;
 
 /// The settings of a running cluster that kube-apiserver has as flags.
-const FLAGS: [(&str, &str); 7] = [
+const FLAGS: [(&str, &str); 6] = [
     ("api-audiences", "api-audiences"),
     (
         "extend-token-expiration",
         "service-account-extend-token-expiration",
     ),
-    ("feature-gates", "feature-gates"),
     ("service-account-jwks-uri", "service-account-jwks-uri"),
     ("service-node-port-range", "service-node-port-range"),
     ("tolerate-not-ready", "default-not-ready-toleration-seconds"),
     ("tolerate-unreachable", "default-unreachable-toleration-seconds"),
 ];
-
-/// Upstream has no preview, only its gates and the beta versions in which the objects are stored.
-fn flags_of_preview<'a>(setting: impl Fn(&str) -> Option<&'a str>) -> Vec<String> {
-    let listed = kinds::FeatureGates::default().with_list(setting("feature-gates").unwrap_or_default());
-    let mut gates = listed.unwrap_or_default();
-    let mut flags = Vec::new();
-    gates.is_preview = setting("preview") == Some(kinds::gates::PREVIEW);
-
-    for gate in gates.enabled() {
-        flags.extend(
-            gates
-                .is_preview
-                .then(|| format!("--feature-gates={}=true", gate.name)),
-        );
-
-        flags.extend(
-            gate.resources
-                .iter()
-                .map(|(group, version, plural)| format!("--runtime-config={group}/{version}/{plural}=true")),
-        );
-    }
-
-    flags
-}
 
 /// What an export has written.
 #[derive(Default, Serialize)]
@@ -438,7 +413,8 @@ fn note_settings(server: &Path, view: &View, report: &mut ExportReport) -> Resul
             .map(|issuer| format!("--service-account-issuer={}", issuer.trim())),
     );
 
-    flags.extend(flags_of_preview(|name| settings.get(name).copied()));
+    // Upstream has no preview, only its gates and the beta versions in which the objects are stored.
+    flags.extend(kinds::FeatureGates::from_settings(|name| settings.get(name).copied()).upstream_flags());
 
     flags.extend(
         FLAGS

@@ -6,10 +6,10 @@
 use std::collections::BTreeMap;
 
 use command::failure::{Failure, FailureCode};
+pub(super) use k8s::gates::switch;
 use kinds::FeatureGates;
 use kinds::gates::GATES;
 
-const DEFAULTS: &str = include_str!("gates.txt");
 const FIX: &str = "remove the entry, or run these tests with upstream's kube-apiserver";
 
 /// Checks the entries of both flags. Returns the value of the setting `feature-gates`.
@@ -20,7 +20,10 @@ pub(super) fn setting(gates: &[String], apis: &[String]) -> Result<String, Failu
         let refused = |why: String| refused("feature-gates", name, value, why);
         let wanted = switch(value).ok_or_else(|| refused("the value must be true or false".into()))?;
 
-        match (GATES.iter().find(|gate| gate.name == name), default(name)) {
+        match (
+            GATES.iter().find(|gate| gate.name == name),
+            k8s::gates::default(name),
+        ) {
             (Some(gate), _) => enabled.extend(wanted.then(|| format!("{}=true", gate.name))),
             (None, Some(default)) if default == wanted => {}
             (None, Some(default)) => {
@@ -30,7 +33,6 @@ pub(super) fn setting(gates: &[String], apis: &[String]) -> Result<String, Failu
                     "in kontiki it is always {default}; only {settable} can be changed"
                 )));
             }
-            (None, None) if !wanted && name == "AllAlpha" => {}
             (None, None) => {
                 return Err(refused(format!(
                     "it is not a single gate of Kubernetes {}",
@@ -74,33 +76,7 @@ pub(super) fn setting(gates: &[String], apis: &[String]) -> Result<String, Failu
 
 /// The names with their values. The last value of a name applies.
 fn entries(list: &[String]) -> BTreeMap<&str, &str> {
-    let entries = list
-        .iter()
-        .map(|entry| entry.trim_start_matches("kube:"))
-        .filter(|entry| !entry.trim().is_empty());
-
-    let pairs = entries.map(|entry| entry.split_once('=').unwrap_or((entry, "")));
-    pairs.map(|(name, value)| (name.trim(), value.trim())).collect()
-}
-
-/// A Boolean as Go writes it.
-pub(super) fn switch(text: &str) -> Option<bool> {
-    match text {
-        "1" | "t" | "T" | "true" | "True" | "TRUE" => Some(true),
-        "0" | "f" | "F" | "false" | "False" | "FALSE" => Some(false),
-        _ => None,
-    }
-}
-
-fn default(gate: &str) -> Option<bool> {
-    let mut lines = DEFAULTS
-        .lines()
-        .filter(|line| !line.starts_with('#'))
-        .filter_map(|line| line.split_once(' '));
-
-    lines
-        .find(|(_, names)| names.split(' ').any(|name| name == gate))
-        .map(|(state, _)| state == "on")
+    list.iter().flat_map(|entry| k8s::gates::entries(entry)).collect()
 }
 
 /// Whether the server has the APIs that an entry names. `None` if it has only some of them.
@@ -170,9 +146,9 @@ mod tests {
                 Err("--feature-gates=WatchList=false: in kontiki it is always true"),
             ),
             (
-                "MemoryQoS=true",
+                "QOSReserved=true",
                 "",
-                Err("--feature-gates=MemoryQoS=true: in kontiki it is always false"),
+                Err("--feature-gates=QOSReserved=true: in kontiki it is always false"),
             ),
             (
                 "WatchList",
@@ -182,7 +158,7 @@ mod tests {
             (
                 "AllAlpha=true",
                 "",
-                Err("--feature-gates=AllAlpha=true: it is not a single gate"),
+                Err("--feature-gates=AllAlpha=true: in kontiki it is always false"),
             ),
             (
                 "Missing=false",
@@ -216,10 +192,5 @@ mod tests {
                 (other, _) => panic!("{gates} {apis}: {other:?}"),
             }
         }
-    }
-
-    #[test]
-    fn the_gates_that_can_be_set_are_off_in_upstream() {
-        assert!(GATES.iter().all(|gate| default(gate.name) == Some(false)));
     }
 }

@@ -110,21 +110,25 @@ pod() { echo "pods kube-system/$1 v1 Pod" '{"metadata": {"labels": {"component":
 {
     pod kube-apiserver '"kube-apiserver", "--allow-privileged=false", "--bind-address", "10.0.0.1", "--client-ca-file=/own.crt",
         "--authorization-mode=Node,RBAC,Webhook", "--encryption-provider-config=/a", "--tls-min-version=VersionTLS13", "--v", "2",
-        "--feature-gates=Other=true,MaxUnavailableStatefulSet=true"' | tr -d '\n' && echo
+        "--feature-gates=Other=true,SidecarContainers=true,MaxUnavailableStatefulSet=true"' | tr -d '\n' && echo
     echo 'minions worker v1 Node {}'
     pod kube-apiserver '"--token-auth-file=/forged"' | sed 's|/kube-apiserver|/of-worker|; s|"spec": {|&"nodeName": "worker", |'
     pod kube-controller-manager '"--controllers=*,-csrapproving", "--cluster-signing-duration=1h", "--cluster-signing-key-file=/a"'
     echo 'configmaps kube-system/kubeadm-config v1 ConfigMap {"data": {"ClusterConfiguration": "apiServer:\n  certSANs: [a]\n  extraArgs:'\
 ' {audit-log-path: /log}\ncontrolPlaneEndpoint: \"[fd00::1]:6443\""}}'
-    echo 'configmaps kube-system/kube-proxy v1 ConfigMap {"data": {"config.conf": "nodePortAddresses: [10.0.0.0/8]"}}'
+    echo 'configmaps kube-system/kube-proxy v1 ConfigMap {"data": {"config.conf": "{nodePortAddresses: [10.0.0.0/8], mode: ipvs,'\
+' ipvs: {scheduler: lc}, iptables: {masqueradeAll: true, masqueradeBit: 14}, metricsBindAddress: 0.0.0.0, healthzBindAddress: \"\"}"}}'
 } | RELEASE=v1.34.1 datastore ''
 checks
 for flag in allow-privileged client-ca-file authorization-mode=Node,RBAC,Webhook tls-min-version controllers cluster-signing-duration; do
     promise FLAG_WITHOUT_COUNTERPART 'does not carry over' "--$flag of kube-"
 done
-for flag in --bind= --nodeport-addresses=10.0.0.0/8; do promise FLAG_WITH_COUNTERPART 'pass' $flag; done
+for flag in --bind= --nodeport-addresses=10.0.0.0/8 --ipvs-scheduler=lc --masquerade-all=true --metrics-bind-address=0.0.0.0; do
+    promise FLAG_WITH_COUNTERPART 'pass' $flag
+done
+lacks healthz-bind-address masquerade-bit
 has 'flags=--audit-log-path=/log --tls-san=a --tls-san=fd00::1' feature-gates=MaxUnavailableStatefulSet=true
-lacks '--v ' cluster-signing-key-file
+lacks '--v ' cluster-signing-key-file SidecarContainers
 promise GATES 'cannot be set' Other=true
 shows '*Other*' kontiki import state.db --check --set feature-gates=Other=true
 promise UNKNOWN_ISSUER 'does not show the issuer'

@@ -105,7 +105,7 @@ impl K3sFlag {
     }
 }
 
-/// The flags that are in effect, with one for each item of `disable`.
+/// The flags that are in effect, with one for each item of `disable`. Feature gates with their defaults have no effect.
 pub fn flags(options: &K3sOptions) -> Vec<K3sFlag> {
     let mut flags = Vec::new();
 
@@ -114,6 +114,7 @@ pub fn flags(options: &K3sOptions) -> Vec<K3sFlag> {
 
         match key {
             "disable" => flags.extend(parts(&value).filter_map(|part| K3sFlag::of(key, part))),
+            _ if key.ends_with(":feature-gates") && k8s::gates::are_defaults(&value[0]) => {}
             _ => flags.extend(K3sFlag::of(key, &value[0])),
         }
     }
@@ -374,6 +375,22 @@ mod tests {
     use json_tree::json;
 
     use super::*;
+
+    #[test]
+    fn gates_with_their_defaults_need_no_decision() {
+        let remarks = |gates: &str| {
+            let mut options = K3sOptions::default();
+            options.push("kube-apiserver-arg", gates);
+            options.push("kubelet-arg", gates);
+            translate(&options).remarks.len()
+        };
+
+        assert_eq!(
+            remarks("feature-gates=SidecarContainers=true,DRADeviceTaints=true"),
+            0
+        );
+        assert_eq!(remarks("feature-gates=SidecarContainers=false"), 2);
+    }
 
     #[test]
     fn a_configuration_of_k3s_is_translated() {

@@ -167,7 +167,9 @@ pub(super) fn of_cluster(survey: &SourceSurvey, pki: Option<&SourcePki>, finding
         let is_unset =
             *value == "0s" || *value == "" || value.as_object().is_some_and(|keys| keys.is_empty());
 
-        if !is_unset && !KUBELET_PLUMBING.split_whitespace().any(|known| known == name) {
+        let is_default = name == "featureGates" && has_default_gates(value);
+
+        if !is_unset && !is_default && !KUBELET_PLUMBING.split_whitespace().any(|known| known == name) {
             findings.add(
                 entries::KUBELET_FIELD,
                 &[name],
@@ -175,6 +177,11 @@ pub(super) fn of_cluster(survey: &SourceSurvey, pki: Option<&SourcePki>, finding
             );
         }
     }
+}
+
+fn has_default_gates(gates: &Value) -> bool {
+    let mut gates = gates.as_object().into_iter().flatten();
+    gates.all(|(name, value)| k8s::gates::default(name).is_some_and(|default| *value == default))
 }
 
 /// Says which encryption of the source the new cluster lacks.

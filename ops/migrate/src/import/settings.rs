@@ -287,7 +287,7 @@ pub(super) fn running(
     Ok(settings)
 }
 
-/// The gates of the source that Kontiki has. The others are reported.
+/// The gates of the source that Kontiki has to enable. Those that it cannot have as in the source are reported.
 fn gates(survey: &SourceSurvey, findings: &mut ImportFindings) -> String {
     let of_host = |options: &K3sOptions| {
         let keys = options.keys().filter(|key| key.ends_with(":feature-gates"));
@@ -306,13 +306,14 @@ fn gates(survey: &SourceSurvey, findings: &mut ImportFindings) -> String {
     let mut enabled = survey.used_gates.clone();
 
     for entry in entries.filter(|entry| !entry.is_empty()).collect::<BTreeSet<_>>() {
-        let (name, value) = entry.split_once('=').unwrap_or_default();
+        let (name, value) = k8s::gates::entries(entry).next().unwrap_or_default();
 
         match (
-            kinds::gates::GATES.iter().find(|gate| gate.name == name.trim()),
-            value.trim().parse::<bool>(),
+            kinds::gates::GATES.iter().find(|gate| gate.name == name),
+            k8s::gates::switch(value),
         ) {
-            (Some(gate), Ok(is_on)) => enabled.extend(is_on.then_some(gate.name)),
+            (Some(gate), Some(is_on)) => enabled.extend(is_on.then_some(gate.name)),
+            _ if k8s::gates::are_defaults(entry) => {}
             _ => findings.add(GATES, &[], Some(entry)),
         }
     }

@@ -58,18 +58,8 @@ impl ComparedServer {
     /// Starts upstream's etcd and API server from a folder with their programs.
     pub fn upstream(suite: Suite, binaries: &std::path::Path) -> Result<Self> {
         let mut gates = kinds::FeatureGates::default();
-        let mut flags = Vec::new();
         gates.is_preview = suite == Suite::Gated;
-
-        for gate in gates.enabled() {
-            flags.push(format!("--feature-gates={}=true", gate.name));
-
-            flags.extend(
-                gate.resources.iter().map(|(group, version, plural)| {
-                    format!("--runtime-config={group}/{version}/{plural}=true")
-                }),
-            );
-        }
+        let flags = gates.upstream_flags();
 
         let processes = UpstreamControlPlane::serve_with(binaries, "", &flags)?;
         let access = Box::new(ApiAccess::read(&processes.kubeconfig)?);
