@@ -16,6 +16,7 @@
 
 mod freezer;
 mod names;
+mod protection;
 mod systemd;
 mod tree;
 
@@ -30,8 +31,10 @@ use tokio::sync::OnceCell;
 use crate::model::limits::CgroupLimits;
 use crate::model::resources::{self, HostProperties, QosClass};
 use crate::model::spec;
+use crate::settings::ReservationPolicy;
 pub use freezer::Freezer;
 use names::CgroupNames;
+use protection::ProtectedPods;
 use tree::CgroupHierarchy;
 
 /// The way in which cgroups are created. The runtime and the agent must use the same driver.
@@ -72,6 +75,7 @@ pub struct Cgroups {
     levels: OnceCell<()>,
     /// CPU requests of the Burstable pods in thousandths of a core, by uid.
     burstable: Mutex<BTreeMap<String, i128>>,
+    protected: Mutex<ProtectedPods>,
 }
 
 impl Cgroups {
@@ -102,6 +106,7 @@ impl Cgroups {
             memory: i64::try_from(config.memory_bytes.saturating_sub(config.reserved_memory_bytes)).ok(),
             pids: tree::pids_max(),
             cpu_quota: None,
+            protection: None,
             huge_pages,
         };
 
@@ -123,6 +128,7 @@ impl Cgroups {
             host,
             levels: OnceCell::new(),
             burstable: Mutex::default(),
+            protected: Mutex::default(),
         }
     }
 
@@ -180,8 +186,8 @@ impl Cgroups {
         !self.names.root.is_empty()
     }
 
-    /// Creates the pod's cgroup or updates its limits.
-    pub async fn set(&self, pod: &Pod) -> io::Result<()> {
+    /// Creates the pod's cgroup or updates its limits. `policy` is `None` without the gate MemoryQoS.
+    pub async fn set(&self, pod: &Pod, policy: Option<ReservationPolicy>) -> io::Result<()> {
         if !self.is_used() {
             return Ok(());
         }
@@ -204,6 +210,7 @@ impl Cgroups {
 
         let limits = CgroupLimits {
             pids: self.pod_pids_max,
+            protection: self.protect(pod, policy).await?,
             ..resources::pod_limits(pod, &self.host.page_sizes)
         };
 
@@ -211,11 +218,11 @@ impl Cgroups {
     }
 
     /// Creates the pod's cgroup if it is missing, and raises its limits where they are lower than the pod's.
-    pub async fn raise(&self, pod: &Pod) -> io::Result<()> {
+    pub async fn raise(&self, pod: &Pod, policy: Option<ReservationPolicy>) -> io::Result<()> {
         let path = self.names.pod(resources::qos(pod), spec::uid(pod));
 
         if !self.is_used() || !self.tree.exists(&path) {
-            return self.set(pod).await;
+            return self.set(pod, policy).await;
         }
 
         let limits = self
@@ -272,6 +279,10 @@ impl Cgroups {
 
         if let Err(error) = self.weigh_burstable(|pods| pods.remove(spec::uid(pod))).await {
             tracing::warn!(%error, "failed to update the weight of Burstable pods");
+        }
+
+        if let Err(error) = self.unprotect(pod).await {
+            tracing::warn!(%error, "failed to update the protected memory of all pods");
         }
     }
 
@@ -438,7 +449,10 @@ mod tests {
 
             match name.starts_with('-') {
                 true => cgroups.remove(&pod).await,
-                false => cgroups.set(&pod).await.expect("created"),
+                false => cgroups
+                    .set(&pod, Some(ReservationPolicy::TieredReservation))
+                    .await
+                    .expect("created"),
             }
         }
 
@@ -545,7 +559,7 @@ mod tests {
 
         let pod = json!({"metadata": {"uid": "a"}, "spec": pod(&json!({}))});
         let pod: Pod = json_tree::from_value(pod).expect("a valid pod");
-        cgroups.set(&pod).await.expect("created");
+        cgroups.set(&pod, None).await.expect("created");
         cgroups.remove(&pod).await;
         assert!(pods.exists());
         assert!(!pods.join("poda").exists());
@@ -577,6 +591,32 @@ mod tests {
             files(2, &pods, "poda/pids.max").await,
             ["kubepods/poda/pids.max 100"]
         );
+    }
+
+    #[tokio::test]
+    async fn the_levels_protect_as_much_memory_as_their_pods() {
+        let burstable = pod(&json!({"requests": {"memory": "20"}}));
+
+        let pods = [
+            ("a", pod(&json!({"limits": {"cpu": "1", "memory": "100"}}))),
+            ("b", burstable.clone()),
+            ("c", burstable.clone()),
+            ("-c", burstable),
+        ];
+
+        for (file, [of_pod, of_level, of_all, of_guaranteed]) in
+            [("memory.min", [0, 0, 120, 100]), ("memory.low", [20, 20, 20, 0])]
+        {
+            let expected = [
+                format!("kubepods/burstable/{file} {of_level}"),
+                format!("kubepods/burstable/podb/{file} {of_pod}"),
+                format!("kubepods/{file} {of_all}"),
+                format!("kubepods/poda/{file} {of_guaranteed}"),
+            ];
+
+            assert_eq!(files(2, &pods, file).await, expected);
+            assert_eq!(files(1, &pods, file).await, [""; 0]);
+        }
     }
 
     /// Limits are hierarchical. With a limit of 0 for all pods, the first access to a huge page ended with SIGBUS.
@@ -618,7 +658,7 @@ mod tests {
         let pod = json!({"metadata": {"uid": "a"}, "spec": pod(&json!({}))});
 
         let refused = cgroups
-            .set(&json_tree::from_value(pod).expect("a valid pod"))
+            .set(&json_tree::from_value(pod).expect("a valid pod"), None)
             .await;
 
         assert!(

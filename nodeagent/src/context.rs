@@ -2,7 +2,8 @@
 
 use std::sync::{Arc, Mutex, RwLock};
 
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Container, Pod};
+use proto::cri::LinuxContainerResources;
 use tokio::sync::{Notify, watch};
 
 use crate::AgentOptions;
@@ -12,15 +13,18 @@ use crate::events::NodeEventRecorder;
 use crate::host::facts::HostFacts;
 use crate::images::ImagePuller;
 use crate::locks::KeyedLocks;
+use crate::model::gates::NodeGates;
+use crate::model::memory::{self, MemoryRules};
 use crate::model::pressure::NodePressure;
 use crate::model::sandbox_failures::SandboxFailures;
-use crate::model::spec;
+use crate::model::{resources, spec};
 use crate::objects::PodObjectCache;
 use crate::options::PodRules;
 use crate::plugins::devices::DevicePlugins;
 use crate::plugins::registry::PluginRegistry;
 use crate::runtime::ContainerRuntime;
 use crate::runtime::support::RuntimeSupport;
+use crate::settings::ReservationPolicy;
 use crate::state::StateDb;
 
 /// The settings, the clients and the facts about the host.
@@ -35,6 +39,7 @@ pub struct AgentContext {
     pub recorder: NodeEventRecorder,
     pub facts: HostFacts,
     pub cgroups: Arc<Cgroups>,
+    pub gates: watch::Sender<NodeGates>,
     /// The features of the runtime, as of its last status.
     pub support: RwLock<RuntimeSupport>,
     pub state: StateDb,
@@ -52,6 +57,48 @@ pub struct AgentContext {
 }
 
 impl AgentContext {
+    /// Returns the gates that are enabled now.
+    pub fn gates(&self) -> NodeGates {
+        *self.gates.borrow()
+    }
+
+    /// Returns `None` without the gate MemoryQoS.
+    pub fn reservation_policy(&self) -> Option<ReservationPolicy> {
+        let policy = self.options.kubelet.memory_reservation_policy;
+        self.gates().protects_memory.then_some(policy)
+    }
+
+    /// Returns the limits of a container on this node.
+    pub fn container_resources(&self, pod: &Pod, container: &Container) -> LinuxContainerResources {
+        let host = self.cgroups.host();
+        let mut limits = resources::container_resources(pod, container, host);
+
+        if !host.is_v2 {
+            return limits;
+        }
+
+        let gates = self.gates();
+        let settings = &self.options.kubelet;
+
+        let rules = MemoryRules {
+            capacity: self.facts.memory_bytes,
+            allocatable: self.facts.allocatable_memory(),
+            swap: (settings.shares_swap() && host.limits_swap).then_some(self.facts.swap_bytes),
+            reserves: self.reservation_policy() == Some(ReservationPolicy::TieredReservation),
+            throttling: if gates.protects_memory {
+                settings.throttling(gates.is_preview)
+            } else {
+                None
+            },
+        };
+
+        for (file, value) in memory::files(pod, container, rules) {
+            limits.unified.insert(file.to_owned(), value);
+        }
+
+        limits
+    }
+
     /// Returns the node's addresses, the primary one first.
     pub fn node_ips(&self) -> Vec<String> {
         let second = self.options.node_ip_secondary;

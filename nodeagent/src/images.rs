@@ -31,7 +31,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use proto::cri::{AuthConfig, Image};
-use tokio::sync::OnceCell;
+use tokio::sync::{OnceCell, watch};
 
 pub use content::{BlobStream, ContentStoreError};
 pub use reference::{is_pushed, shown};
@@ -50,6 +50,7 @@ use self::registries::PullAttempt;
 use crate::events::{EventType, NodeEventRecorder};
 use crate::locks::KeyedLocks;
 use crate::model::backoff::RetryBackoff;
+use crate::model::gates::NodeGates;
 use crate::model::spec;
 use crate::model::waiting::{ContainerWaiting, PullState};
 use crate::objects::PodObjectCache;
@@ -90,6 +91,7 @@ pub struct RequiredImage<'a> {
 pub struct ImageSettings<'a> {
     pub sources: &'a ImageSources,
     pub kubelet: &'a KubeletConfiguration,
+    pub gates: &'a watch::Sender<NodeGates>,
     pub runtime_endpoint: &'a str,
     /// How users bring an image to this node if it cannot be pulled.
     pub advice: Option<&'a str>,
@@ -109,6 +111,7 @@ pub struct ImagePuller {
     /// How users bring an image to this node if it cannot be pulled.
     advice: Option<String>,
     sources: Arc<ImageSources>,
+    gates: watch::Receiver<NodeGates>,
     pub archives: ImageArchives,
     pub peers: Option<Arc<ImagePeers>>,
     names: ImageNameStore,
@@ -127,7 +130,9 @@ struct EnsureImageRequest<'a> {
     origin: ImageOrigin,
     /// The pod's credentials for the image. Read when they are needed, at most once.
     credentials: OnceCell<Vec<PullCredential>>,
-    /// The same for the logins from credential providers.
+    /// The pull secrets among them that cannot be used, with the reasons.
+    unusable: OnceCell<Vec<String>>,
+    /// The same as `credentials`, for the logins from credential providers.
     provided: OnceCell<Vec<PullAuth>>,
 }
 
@@ -142,6 +147,7 @@ impl ImagePuller {
         let ImageSettings {
             sources,
             kubelet,
+            gates,
             runtime_endpoint: endpoint,
             advice,
             cluster,
@@ -166,6 +172,7 @@ impl ImagePuller {
             recorder,
             advice: advice.map(str::to_owned),
             sources: Arc::new(sources.clone()),
+            gates: gates.subscribe(),
             names: ImageNameStore::new(&socket),
             archives: ImageArchives::new(sources.files.archives.clone(), socket, state),
             aliases: Arc::default(),
@@ -242,6 +249,7 @@ impl ImagePuller {
             full,
             origin: ImageOrigin::Registry,
             credentials,
+            unusable: OnceCell::new(),
             provided,
         };
 
@@ -418,6 +426,10 @@ impl EnsureImageRequest<'_> {
             }
             Err(failure) => failure,
         };
+
+        if let Some(unusable) = self.unusable.get() {
+            self.report_secrets(unusable);
+        }
 
         let is_usable = match &present {
             Some(present) => self.has_access(present).await,
@@ -640,23 +652,30 @@ impl EnsureImageRequest<'_> {
             }
         }
 
-        if !unusable.is_empty() {
-            let message = format!(
-                "Unable to retrieve some image pull secrets ({}); attempting to pull the image may not succeed.",
-                unusable.join(", ")
-            );
-
-            let recorder = &self.images.recorder;
-
-            recorder.pod(
-                pod,
-                EventType::Warning,
-                "FailedToRetrieveImagePullSecret",
-                message,
-            );
+        // Kubernetes 1.37 reports them only after a pull has failed.
+        if self.images.gates.borrow().is_preview {
+            let _ = self.unusable.set(unusable);
+        } else {
+            self.report_secrets(&unusable);
         }
 
         keyring.matching(&reference::repository(&self.full))
+    }
+
+    fn report_secrets(&self, unusable: &[String]) {
+        if unusable.is_empty() {
+            return;
+        }
+
+        let message = format!(
+            "Unable to retrieve some image pull secrets ({}); attempting to pull the image may not succeed.",
+            unusable.join(", ")
+        );
+
+        let reason = "FailedToRetrieveImagePullSecret";
+        self.images
+            .recorder
+            .pod(self.wanted.pod, EventType::Warning, reason, message);
     }
 
     fn record(&self, severity: EventType, reason: &str, message: &str) {

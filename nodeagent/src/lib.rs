@@ -66,6 +66,7 @@ pub use images::{
     HOSTS_DIR, ImageFiles, ImageName, ImageSources, ManifestSource, PROVIDERS_DIR, PullLogin, RegistryTls,
 };
 pub use metrics::AgentMetrics;
+pub use model::gates::NodeGates;
 pub use node::cni::NETWORK as CNI_NETWORK;
 pub use options::{
     AgentOptions, CapacityOverrides, HostCheck, MAX_PODS, NetworkGate, PodRules, ReservedResources,
@@ -243,6 +244,9 @@ async fn run_tasks(
 
     let cluster_tasks = async {
         let node = node::sync::register(context, port).await;
+
+        // The labels let the supervisor begin with the pods of the API, whose admission depends on the gates.
+        node::gates::refresh(context).await;
         labels.send_replace(Some(node.metadata.labels.clone().unwrap_or_default()));
 
         tokio::join!(
@@ -265,6 +269,8 @@ async fn run_tasks(
             retrying("volume-limits", || Box::pin(
                 registration::csi_node::follow_limits(context)
             )),
+            retrying("gates", || Box::pin(node::gates::follow(context))),
+            retrying("resource-slices", || Box::pin(registration::slices::run(context))),
             Box::pin(registration::discovery::run(context)),
         );
     };
@@ -318,6 +324,7 @@ async fn run_tasks(
         retrying("pod-resources", || Box::pin(hardware::pod_resources::serve(
             context, pods
         ))),
+        retrying("pods-api", || Box::pin(server::pods_api::serve(context, pods))),
         retrying("check", || Box::pin(check::socket::serve(
             context,
             pods,
@@ -340,6 +347,7 @@ async fn build_context(
     let recorder = NodeEventRecorder::new(client, options.node_name.clone());
     let state = StateDb::open(&options.state_dir()).await;
     let facts = HostFacts::read(&options);
+    let gates = tokio::sync::watch::Sender::new(node::gates::recorded(&state, &options));
 
     let cluster = if options.has_cluster_images {
         Some((
@@ -355,6 +363,7 @@ async fn build_context(
         cluster,
         sources: &options.images,
         kubelet: &options.kubelet,
+        gates: &gates,
         runtime_endpoint: &options.runtime_endpoint,
         advice: options.image_advice.as_deref(),
     };
@@ -375,6 +384,12 @@ async fn build_context(
     let cgroups = Arc::new(Cgroups::new(facts.cgroup_config(&options), driver));
     options.metrics.set_cgroups(Arc::clone(&cgroups));
 
+    let limits_swap = cgroups.host().is_v2 && cgroups.host().limits_swap;
+
+    if options.kubelet.shares_swap() && !limits_swap {
+        tracing::warn!("LimitedSwap has no effect: it needs cgroup v2, and a kernel that accounts swap");
+    }
+
     // The node's status follows later changes.
     let status = runtime.status().await.unwrap_or_default();
     let support = std::sync::RwLock::new(runtime::support::RuntimeSupport::of(&status));
@@ -389,6 +404,7 @@ async fn build_context(
         recorder,
         facts,
         cgroups,
+        gates,
         support,
         devices: plugins::devices::DevicePlugins::new(state.clone()),
         state,

@@ -1,5 +1,6 @@
 //! The settings of the agent. It reads neither configuration files nor environment variables.
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -13,10 +14,14 @@ use tokio_util::sync::CancellationToken;
 
 use crate::AgentMetrics;
 use crate::images::ImageSources;
+use crate::model::gates::NodeGates;
 use crate::settings::KubeletConfiguration;
 
 /// Highest number of pods on a node, unless another one is chosen.
 pub const MAX_PODS: u32 = 110;
+
+/// Where sysfs has the CPUs and the NUMA nodes.
+pub(crate) const TOPOLOGY_DIR: &str = "/sys/devices/system";
 
 /// Settings of one agent. [`AgentOptions::new`] returns the defaults of an installed node.
 #[derive(Debug, Clone)]
@@ -84,6 +89,10 @@ pub struct AgentOptions {
     pub reserved: ReservedResources,
     /// Settings with the names of upstream's KubeletConfiguration.
     pub kubelet: KubeletConfiguration,
+    /// Returns the gates that the settings of the cluster enable. The caller has the table of all gates.
+    pub gates_of_settings: fn(&BTreeMap<String, String>) -> NodeGates,
+    /// The directory in which the kernel describes the CPUs and the NUMA nodes.
+    pub topology_dir: PathBuf,
     /// Address of the HTTPS server. Port 0 selects a free port. The Node object contains the port.
     pub listen: SocketAddr,
     /// Certificates of the HTTPS server. Without them the server does not start.
@@ -221,6 +230,8 @@ impl AgentOptions {
             max_pods: MAX_PODS,
             reserved: ReservedResources::default(),
             kubelet: KubeletConfiguration::default(),
+            gates_of_settings: |_| NodeGates::default(),
+            topology_dir: TOPOLOGY_DIR.into(),
             listen: SocketAddr::from(([0, 0, 0, 0], 10250)),
             tls: None,
             renewed_tls: None,

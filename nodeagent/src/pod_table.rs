@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, RwLock};
 use std::time::Duration;
 
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
 use tokio::sync::watch;
 
@@ -18,6 +20,8 @@ pub struct PodTable {
     pub(crate) entries: Arc<RwLock<BTreeMap<String, PodTableEntry>>>,
     /// Whether all pods of the node are known.
     pub(crate) is_listed: watch::Sender<bool>,
+    /// Changes when an entry is added or removed.
+    pub(crate) membership: watch::Sender<()>,
 }
 
 /// Longest time that a request waits for an agent that has just started and has not seen its pods yet.
@@ -54,6 +58,32 @@ pub struct PodObservation {
     pub observed: Arc<RuntimePod>,
     /// The last computed status.
     pub status: Arc<PodStatus>,
+}
+
+/// A pod with the status that the node has computed last.
+#[derive(Debug, Clone)]
+pub struct CurrentPod {
+    pod: Arc<Pod>,
+    status: Arc<PodStatus>,
+}
+
+impl CurrentPod {
+    /// Returns both as one object. Until the worker has computed a status, that is the one from the API.
+    pub fn whole(&self) -> Pod {
+        let mut pod = Pod::clone(&self.pod);
+
+        if self.status.phase.is_some() {
+            pod.status = Some(PodStatus::clone(&self.status));
+        }
+
+        pod
+    }
+
+    /// Whether nothing has changed between both.
+    pub fn is_same(&self, other: &CurrentPod) -> bool {
+        (Arc::ptr_eq(&self.pod, &other.pod) || self.pod == other.pod)
+            && (Arc::ptr_eq(&self.status, &other.status) || self.status == other.status)
+    }
 }
 
 /// The sandboxes and containers of a node, for metrics.
@@ -221,6 +251,50 @@ impl PodTable {
         }
 
         counts
+    }
+
+    /// Returns the pods that have not been removed, by uid.
+    pub(crate) fn current(&self) -> BTreeMap<String, CurrentPod> {
+        let pods = self.entries.read().expect("no panic while held");
+        let present = pods.iter().filter(|(_, entry)| !entry.desired.borrow().removed);
+
+        let current = |entry: &PodTableEntry| CurrentPod {
+            pod: Arc::clone(&entry.desired.borrow().pod),
+            status: Arc::clone(&entry.observation.borrow().status),
+        };
+
+        present
+            .map(|(uid, entry)| (uid.clone(), current(entry)))
+            .collect()
+    }
+
+    /// Returns a future that ends at the first change of any pod after this call.
+    pub(crate) fn changed(&self) -> impl Future<Output = ()> + use<> {
+        let mut membership = self.membership.subscribe();
+        let pods = self.entries.read().expect("no panic while held");
+
+        let of_pod = |entry: &PodTableEntry| {
+            let mut desired = entry.desired.subscribe();
+            let mut observation = entry.observation.clone();
+            observation.mark_unchanged();
+
+            // A worker that has ended has closed its channel. The removal of its entry follows.
+            async move {
+                tokio::select! {
+                    _ = desired.changed() => {}
+                    Ok(()) = observation.changed() => {}
+                }
+            }
+        };
+
+        let mut changes: FuturesUnordered<_> = pods.values().map(of_pod).collect();
+
+        async move {
+            tokio::select! {
+                _ = membership.changed() => {}
+                Some(()) = changes.next() => {}
+            }
+        }
     }
 
     /// Returns all pods with their current status.

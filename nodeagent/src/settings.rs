@@ -16,9 +16,12 @@ use json_tree::{Map, Value, json};
 use k8s_openapi::api::core::v1::Taint;
 use serde::Deserialize;
 
-use self::values::{ByteQuantity, CpuSetSetting, DurationSetting, NodeMemory, ResourceReservation};
+use self::values::{
+    ByteQuantity, CpuSetSetting, DurationSetting, MemorySwap, NodeMemory, ResourceReservation, SwapBehavior,
+    ThrottlingFactor,
+};
 pub(crate) use self::values::{
-    CpuPolicy, EvictionSignal, MemoryPolicy, ThresholdValue, TopologyPolicy, TopologyScope,
+    CpuPolicy, EvictionSignal, MemoryPolicy, ReservationPolicy, ThresholdValue, TopologyPolicy, TopologyScope,
 };
 
 /// The settings of the node agent that upstream's kubelet reads from a file, too. docs/reference/kubelet-configuration.md
@@ -42,6 +45,12 @@ pub struct KubeletConfiguration {
     pub seccomp_default: bool,
     /// Processes and threads that each pod may have, if it is above zero.
     pub pod_pids_limit: i64,
+    /// The gates of this node, which take precedence over those of the cluster.
+    pub feature_gates: BTreeMap<String, bool>,
+    pub(crate) enable_system_log_query: bool,
+    memory_swap: MemorySwap,
+    pub(crate) memory_reservation_policy: ReservationPolicy,
+    memory_throttling_factor: Option<ThrottlingFactor>,
     kube_reserved: ResourceReservation,
     system_reserved: ResourceReservation,
     pub(crate) allowed_unsafe_sysctls: Vec<String>,
@@ -105,6 +114,11 @@ impl Default for KubeletConfiguration {
             register_with_taints: Vec::new(),
             seccomp_default: false,
             pod_pids_limit: -1,
+            feature_gates: BTreeMap::new(),
+            enable_system_log_query: false,
+            memory_swap: MemorySwap::default(),
+            memory_reservation_policy: ReservationPolicy::None,
+            memory_throttling_factor: None,
             kube_reserved: ResourceReservation::default(),
             system_reserved: ResourceReservation::default(),
             allowed_unsafe_sysctls: Vec::new(),
@@ -172,11 +186,24 @@ impl KubeletConfiguration {
         ]
     }
 
-    pub(crate) fn reserved_memory_of(&self, numa: u32) -> u64 {
+    /// Whether containers get a share of the swap.
+    pub fn shares_swap(&self) -> bool {
+        self.memory_swap.swap_behavior == SwapBehavior::LimitedSwap
+    }
+
+    /// `memoryThrottlingFactor` in thousandths. Kubernetes 1.36 has a default, and 1.37 has none.
+    pub(crate) fn throttling(&self, is_preview: bool) -> Option<u64> {
+        let default = (!is_preview).then_some(900);
+        self.memory_throttling_factor.map(|factor| factor.0).or(default)
+    }
+
+    /// Bytes of `memory`, or of a size of huge pages.
+    pub(crate) fn reserved_memory_of(&self, numa: u32, resource: &str) -> u64 {
         self.reserved_memory
             .iter()
             .find(|node| node.numa_node == numa)
-            .map_or(0, |node| node.limits.memory.0)
+            .and_then(|node| node.limits.get(resource))
+            .map_or(0, |bytes| bytes.0)
     }
 
     /// Reads a KubeletConfiguration in YAML or JSON.
@@ -210,8 +237,8 @@ impl KubeletConfiguration {
         }
 
         let fields::ClassifiedFields {
-            acting: written,
-            without_effect,
+            acting: mut written,
+            mut without_effect,
         } = fields::sort(&tree)?;
 
         // Each field is read alone first, because the message for a wrong value does not name its field.
@@ -220,6 +247,13 @@ impl KubeletConfiguration {
                 .err()
                 .map(|error| format!("{name}: {error}"))
         };
+
+        for name in fields::TOLERATED.map(str::to_owned) {
+            if let Some(error) = written.get(&name).and_then(|value| error_of((&name, value))) {
+                written.remove(&name);
+                without_effect.push(error);
+            }
+        }
 
         let errors: Vec<String> = written.iter().filter_map(error_of).collect();
 
@@ -407,6 +441,27 @@ mergeDefaultEvictionSettings: true\nevictionHard: {memory.available: 1Ki}";
                 settings.eviction_hard[&EvictionSignal::Memory]
             ),
             (5, ThresholdValue::Units(1024))
+        );
+    }
+
+    #[test]
+    fn a_wrong_value_that_released_versions_accept_has_no_effect() {
+        let right =
+            parse("memorySwap: {swapBehavior: LimitedSwap}\nmemoryThrottlingFactor: 1").expect("valid");
+        assert!(right.shares_swap() && right.without_effect.is_empty());
+        assert_eq!(right.throttling(true), Some(1000));
+
+        let wrong =
+            parse("memorySwap: {swapBehavior: UnlimitedSwap}\nmemoryThrottlingFactor: 1.5").expect("valid");
+        assert!(!wrong.shares_swap());
+        assert_eq!(
+            [wrong.throttling(false), wrong.throttling(true)],
+            [Some(900), None]
+        );
+        assert!(wrong.without_effect[0].starts_with("memorySwap: unknown variant `UnlimitedSwap`"));
+        assert_eq!(
+            wrong.without_effect[1],
+            "memoryThrottlingFactor: 1.5 is not above 0 and at most 1"
         );
     }
 

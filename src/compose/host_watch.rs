@@ -159,6 +159,10 @@ impl HostWatch {
             inputs.amount("the MTU", EXACT, move || mtu(address));
         }
 
+        if node.profile.kubelet.shares_swap() {
+            inputs.amount("the swap", EXACT, || Some(HostCapacity::swap_bytes()));
+        }
+
         if node.profile.kubelet.fail_swap_on {
             inputs.requirement("the host has swap, and failSwapOn is true", || {
                 kubelet::check_swap(Path::new(kubelet::SWAPS)).is_ok()

@@ -2,10 +2,13 @@
 //!
 //! Upstream: `pkg/kubelet/apis/config`.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use command::failure::{Failure, FailureCode, FailureContext};
-use nodeagent::{AgentOptions, MAX_PODS};
+use kinds::FeatureGates;
+use kinds::gates::GatedBehavior;
+use nodeagent::{AgentOptions, MAX_PODS, NodeGates};
 use values::resolv_conf::ResolvConf;
 
 /// The table of swap devices.
@@ -21,6 +24,14 @@ pub(super) fn apply(options: &mut AgentOptions) -> Result<Option<PathBuf>, Failu
     if !options.kubelet.without_effect.is_empty() {
         let fields = options.kubelet.without_effect.join(", ");
         tracing::warn!(fields, "these fields of the KubeletConfiguration have no effect");
+    }
+
+    options.gates_of_settings = node_gates;
+
+    for (name, value) in &options.kubelet.feature_gates {
+        if let Err(error) = FeatureGates::default().with_gate(name, *value) {
+            tracing::warn!(%error, "an entry of featureGates in the KubeletConfiguration has no effect");
+        }
     }
 
     if options.kubelet.fail_swap_on {
@@ -78,6 +89,19 @@ pub(super) fn apply(options: &mut AgentOptions) -> Result<Option<PathBuf>, Failu
 
     check_resolv_conf(&path)?;
     Ok(Some(path))
+}
+
+/// The gates of a node, from the data of the ConfigMap with the settings of the cluster.
+fn node_gates(settings: &BTreeMap<String, String>) -> NodeGates {
+    let gates = FeatureGates::from_settings(|name| settings.get(name).map(String::as_str));
+
+    NodeGates {
+        is_preview: gates.is_preview,
+        subtracts_huge_pages: gates.enables(GatedBehavior::SubtractHugePages),
+        protects_memory: gates.enables(GatedBehavior::ProtectMemory),
+        ignores_empty_pod_resources: gates.enables(GatedBehavior::IgnoreEmptyPodResources),
+        serves_pods: gates.enables(GatedBehavior::ServePodsApi),
+    }
 }
 
 fn unfit(why: String) -> Failure {

@@ -131,6 +131,8 @@ fn properties(limits: &CgroupLimits, is_v2: bool) -> Vec<Property> {
             .cpu_quota
             .map(|quota| number("CPUQuotaPerSecUSec", quota * (1_000_000 / CPU_PERIOD_US))),
         limits.memory.map(|value| number(memory, value)),
+        limits.protection.map(|bytes| number("MemoryMin", bytes.min)),
+        limits.protection.map(|bytes| number("MemoryLow", bytes.low)),
         limits.pids.map(|value| number("TasksMax", value)),
     ]
     .into_iter()

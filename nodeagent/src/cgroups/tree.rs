@@ -230,6 +230,11 @@ fn files(limits: &CgroupLimits, is_v2: bool) -> Vec<(&'static str, String, Strin
         );
     }
 
+    if let Some(protection) = limits.protection {
+        add("memory", "", "memory.min", protection.min.to_string());
+        add("memory", "", "memory.low", protection.low.to_string());
+    }
+
     if let Some(pids) = limits.pids {
         add("pids", "pids.max", "pids.max", pids.to_string());
     }

@@ -4,6 +4,7 @@
 
 use k8s_openapi::api::core::v1::Pod;
 
+use crate::model::gates::NodeGates;
 use crate::model::spec;
 use crate::settings::sysctls::includes;
 
@@ -22,6 +23,12 @@ const SAFE: [(&str, bool); 12] = [
     ("net.ipv4.tcp_keepalive_probes", true),
     ("net.ipv4.tcp_rmem", true),
     ("net.ipv4.tcp_wmem", true),
+];
+
+/// The parameters that Kubernetes 1.37 adds to [`SAFE`].
+const SAFE_IN_PREVIEW: [(&str, bool); 2] = [
+    ("net.ipv4.tcp_slow_start_after_idle", true),
+    ("net.ipv4.tcp_notsent_lowat", true),
 ];
 
 /// Returns the name with dots as separators, as the runtime expects it. In a name with slashes as separators, a dot belongs to
@@ -44,7 +51,12 @@ pub fn with_dots(name: &str) -> String {
 }
 
 /// Returns the reason why the pod may not set one of its kernel parameters. `allowed` are the patterns of further ones.
-pub fn forbidden(pod: &Pod, allowed: &[String]) -> Option<String> {
+pub fn forbidden(pod: &Pod, allowed: &[String], gates: NodeGates) -> Option<String> {
+    let newer = if gates.is_preview {
+        &SAFE_IN_PREVIEW[..]
+    } else {
+        &[]
+    };
     let spec = spec::spec(pod);
 
     let sysctls = spec
@@ -55,7 +67,7 @@ pub fn forbidden(pod: &Pod, allowed: &[String]) -> Option<String> {
     sysctls.into_iter().find_map(|sysctl| {
         let name = with_dots(&sysctl.name);
         let is_allowed = allowed.iter().any(|pattern| includes(&with_dots(pattern), &name));
-        let safe = SAFE.into_iter().find(|(safe, _)| *safe == name);
+        let safe = SAFE.iter().chain(newer).copied().find(|(safe, _)| *safe == name);
 
         let shared = match safe.or(is_allowed.then_some(("", name.starts_with("net.")))) {
             None => return Some(format!("forbidden sysctl: {name:?} not allowlisted")),
@@ -80,7 +92,11 @@ mod tests {
             let pod: Pod = json_tree::from_value(json!({ "spec": spec })).expect("a pod");
             let expected = expected.map(|problem| format!("forbidden sysctl: {problem}"));
             let allowed = ["net/core/*".to_owned(), "kernel.sem".to_owned()];
-            assert_eq!(forbidden(&pod, &allowed), expected, "{name} {host}");
+            assert_eq!(
+                forbidden(&pod, &allowed, NodeGates::default()),
+                expected,
+                "{name} {host}"
+            );
         };
 
         check("kernel.shm_rmid_forced", "hostPID", None);
@@ -110,6 +126,26 @@ mod tests {
         check("kernel/shm_rmid_forced", "hostIPC", Some(problem));
         let problem = "\"net.ipv4.tcp_rmem\" not allowed with host Net enabled";
         check("net.ipv4.tcp_rmem", "hostNetwork", Some(problem));
+    }
+
+    #[test]
+    fn the_preview_has_two_more_safe_parameters() {
+        for name in ["net.ipv4.tcp_slow_start_after_idle", "net.ipv4.tcp_notsent_lowat"] {
+            for (is_preview, host_network, is_allowed) in
+                [(true, false, true), (false, false, false), (true, true, false)]
+            {
+                let context = json!({"sysctls": [{"name": name, "value": "0"}]});
+                let spec = json!({"containers": [], "securityContext": context, "hostNetwork": host_network});
+                let pod: Pod = json_tree::from_value(json!({ "spec": spec })).expect("a pod");
+
+                let gates = NodeGates {
+                    is_preview,
+                    ..NodeGates::default()
+                };
+
+                assert_eq!(forbidden(&pod, &[], gates).is_none(), is_allowed, "{spec}");
+            }
+        }
     }
 
     #[test]

@@ -1,14 +1,18 @@
-//! Serves unary gRPC calls on the Unix sockets of the agent.
+//! Serves gRPC calls on the Unix sockets of the agent.
 
 use std::convert::Infallible;
 use std::io;
+use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use futures::stream::{BoxStream, FuturesUnordered};
+use futures::{FutureExt as _, StreamExt as _};
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use tokio::net::UnixStream;
+use tokio::net::{UnixListener, UnixStream};
 use tonic::{Request, Response, Status};
 
 use super::{RawCodec, headers};
@@ -17,13 +21,64 @@ use super::{RawCodec, headers};
 const REQUEST_BYTES_MAX: usize = 16 << 10;
 /// Calls at a time on one connection. The client queues further ones.
 const CALLS_MAX: u32 = 16;
+/// Connections that a socket serves at a time. Further ones wait.
+const CONNECTIONS_MAX: usize = 64;
+const ACCEPT_PAUSE: Duration = Duration::from_millis(200);
 
 /// Returns the encoded response for the path of a method and its encoded request.
 pub(crate) type UnaryService =
     Arc<dyn Fn(String, Bytes) -> BoxFuture<'static, Result<Vec<u8>, Status>> + Send + Sync>;
 
+/// The encoded messages of a response.
+pub(crate) type ResponseStream = BoxStream<'static, Result<Vec<u8>, Status>>;
+
+/// Like [`UnaryService`], for responses with any number of messages.
+pub(crate) type StreamingService =
+    Arc<dyn Fn(String, Bytes) -> BoxFuture<'static, Result<ResponseStream, Status>> + Send + Sync>;
+
+/// Returns the response of a unary method, which on the wire is a stream of one message.
+pub(crate) fn single(message: Vec<u8>) -> ResponseStream {
+    futures::stream::iter([Ok(message)]).boxed()
+}
+
+/// Returns the same methods in the general form.
+pub(crate) fn streaming(methods: UnaryService) -> StreamingService {
+    Arc::new(move |method, request| {
+        methods(method, request)
+            .map(|response| response.map(single))
+            .boxed()
+    })
+}
+
+/// Serves a socket until it is dropped. Returns only if the socket cannot be created.
+pub(crate) async fn listen(path: &Path, methods: StreamingService) -> io::Error {
+    // An earlier agent has left it.
+    let _ = std::fs::remove_file(path);
+
+    let listener = match UnixListener::bind(path) {
+        Ok(listener) => listener,
+        Err(error) => return error,
+    };
+
+    let mut connections = FuturesUnordered::new();
+
+    loop {
+        tokio::select! {
+            Some(()) = connections.next() => {}
+            accepted = listener.accept(), if connections.len() < CONNECTIONS_MAX => match accepted {
+                Ok((stream, _)) => connections.push(serve_streams(stream, Arc::clone(&methods)).boxed()),
+                Err(_) => tokio::time::sleep(ACCEPT_PAUSE).await,
+            },
+        }
+    }
+}
+
 /// Serves a connection until it ends.
 pub(crate) async fn serve(stream: UnixStream, methods: UnaryService) {
+    serve_streams(stream, streaming(methods)).await;
+}
+
+async fn serve_streams(stream: UnixStream, methods: StreamingService) {
     let (from_client, to_client) = stream.into_split();
     let (rewritten, to_server) = tokio::io::duplex(REQUEST_BYTES_MAX);
     let service = hyper::service::service_fn(move |request| call(Arc::clone(&methods), request));
@@ -52,7 +107,7 @@ pub(crate) fn unknown(method: &str) -> Status {
 }
 
 async fn call(
-    methods: UnaryService,
+    methods: StreamingService,
     request: http::Request<Incoming>,
 ) -> Result<http::Response<tonic::body::Body>, Infallible> {
     let method = request.uri().path().to_owned();
@@ -63,15 +118,11 @@ async fn call(
     });
 
     let mut server = tonic::server::Grpc::new(RawCodec).max_decoding_message_size(REQUEST_BYTES_MAX);
-    Ok(server.unary(service, request).await)
+    Ok(server.server_streaming(service, request).await)
 }
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
-    use futures::FutureExt as _;
-
     use super::*;
     use crate::grpc::{unary, unix};
 

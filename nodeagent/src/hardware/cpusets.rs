@@ -2,15 +2,16 @@
 //!
 //! Upstream: `pkg/kubelet/cm/cpumanager`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use proto::cri::LinuxContainerResources;
 
 use super::grant::PodHardware;
-use super::plan::{CPU, MEMORY};
+use super::plan::CPU;
 use crate::container::{NODE_LABEL, labels};
 use crate::context::AgentContext;
+use crate::model::resources;
 use crate::settings::CpuPolicy;
 
 /// Time after which a container is corrected that was created during a change, as upstream.
@@ -25,20 +26,21 @@ pub fn confine(
 ) -> Result<(), String> {
     let own = context.state.get::<PodHardware>(pod_uid)?.unwrap_or_default();
 
-    let list = |resource: &str| {
+    let list = |is_listed: fn(&str) -> bool| {
         let shares = own
             .0
             .iter()
-            .filter(|share| share.container == container && share.resource == resource);
+            .filter(|share| share.container == container && is_listed(&share.resource));
 
-        shares
-            .flat_map(|share| share.units.keys().cloned())
-            .collect::<Vec<_>>()
-            .join(",")
+        let units: BTreeSet<&str> = shares
+            .flat_map(|share| share.units.keys())
+            .map(String::as_str)
+            .collect();
+        units.into_iter().collect::<Vec<_>>().join(",")
     };
 
-    limits.cpuset_cpus = list(CPU);
-    limits.cpuset_mems = list(MEMORY);
+    limits.cpuset_cpus = list(|resource| resource == CPU);
+    limits.cpuset_mems = list(resources::is_memory);
 
     if limits.cpuset_cpus.is_empty() && context.options.kubelet.cpu_manager_policy == CpuPolicy::Static {
         let grants = context.state.all::<PodHardware>("")?;

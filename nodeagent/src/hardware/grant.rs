@@ -1,4 +1,4 @@
-//! Gives CPUs, memory and the devices of device plugins to the containers of a pod, which keep them until the pod ends.
+//! Gives CPUs, memory, huge pages and the devices of device plugins to the containers of a pod, which keep them until the pod ends.
 
 use std::collections::BTreeMap;
 
@@ -9,9 +9,7 @@ use proto::plugins::{Choices, Chosen, Edits, Ids, choices};
 use serde::{Deserialize, Serialize};
 use values::quantity;
 
-use super::plan::{
-    self, CPU, HardwareDemand, HardwareShortage, HardwareSupply, HardwareUnit, MEMORY, NumaNodeSet,
-};
+use super::plan::{self, CPU, HardwareDemand, HardwareShortage, HardwareSupply, HardwareUnit, NumaNodeSet};
 use crate::context::AgentContext;
 use crate::model::resources::{self, QosClass};
 use crate::model::spec::{self, ContainerType};
@@ -93,21 +91,12 @@ pub fn is_pinned(context: &AgentContext, pod: &Pod) -> bool {
 }
 
 fn is_device(resource: &str) -> bool {
-    resource != CPU && resource != MEMORY
+    resource != CPU && !resources::is_memory(resource)
 }
 
 fn demand(context: &AgentContext, pod: &Pod, container: &Container) -> HardwareDemand {
     let settings = &context.options.kubelet;
-    let is_guaranteed = resources::qos(pod) == QosClass::Guaranteed && spec::spec(pod).resources.is_none();
-
-    let claimed = pod
-        .status
-        .as_ref()
-        .and_then(|status| status.extended_resource_claim_status.as_ref());
-
-    let is_claimed = |name: &str| {
-        claimed.is_some_and(|claim| claim.request_mappings.iter().any(|one| one.resource_name == name))
-    };
+    let is_guaranteed = resources::qos(pod) == QosClass::Guaranteed && !resources::has_pod_level(pod);
 
     let limits = container
         .resources
@@ -117,8 +106,10 @@ fn demand(context: &AgentContext, pod: &Pod, container: &Container) -> HardwareD
     let whole = limits.filter_map(|(name, amount)| {
         let is_managed = match name.as_str() {
             CPU => is_guaranteed && settings.cpu_manager_policy == CpuPolicy::Static,
-            MEMORY => is_guaranteed && settings.memory_manager_policy == MemoryPolicy::Static,
-            _ => context.devices.offers.borrow().contains_key(name) && !is_claimed(name),
+            name if resources::is_memory(name) => {
+                is_guaranteed && settings.memory_manager_policy == MemoryPolicy::Static
+            }
+            _ => context.devices.offers.borrow().contains_key(name) && !resources::is_claimed(pod, name),
         };
 
         let millis =
@@ -248,13 +239,13 @@ async fn units(context: &AgentContext, resource: &str) -> Result<Vec<HardwareUni
                 ..unit(cpu.id.to_string(), [cpu.numa].into(), 1, reserved)
             });
         }
-    } else if resource == MEMORY {
-        for (node, bytes) in &facts.machine.memory {
+    } else if resources::is_memory(resource) {
+        for (node, sizes) in &facts.machine.memory {
             all.push(unit(
                 node.to_string(),
                 [*node].into(),
-                *bytes,
-                context.options.kubelet.reserved_memory_of(*node),
+                sizes.get(resource).copied().unwrap_or(0),
+                context.options.kubelet.reserved_memory_of(*node, resource),
             ));
         }
     } else {

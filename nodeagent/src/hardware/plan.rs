@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::settings::TopologyPolicy;
 
 pub(super) const CPU: &str = "cpu";
-pub(super) const MEMORY: &str = "memory";
 /// Number of NUMA nodes up to which all combinations are compared, as upstream. Beyond it, one node is chosen or all.
 const COMBINED_MAX: usize = 8;
 
@@ -15,7 +14,7 @@ pub(super) type HardwareDemand = BTreeMap<String, u64>;
 pub(super) type HardwareSupply = BTreeMap<String, Vec<HardwareUnit>>;
 pub(super) type NumaNodeSet = BTreeSet<u32>;
 
-/// A CPU, a device, or the memory of a NUMA node.
+/// A CPU, a device, or the memory or the huge pages of one size of a NUMA node.
 #[derive(Debug, Clone)]
 pub(super) struct HardwareUnit {
     pub(super) id: String,

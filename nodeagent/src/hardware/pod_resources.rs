@@ -10,13 +10,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::stream::FuturesUnordered;
-use futures::{FutureExt as _, StreamExt as _};
+use futures::FutureExt as _;
 use k8s_openapi::api::core::v1::{Container, Pod};
 use prost::Message as _;
 use proto::cri::CdiDevice;
 use proto::plugins::stock::Item;
-use tokio::net::UnixListener;
 use tonic::Status;
 
 use self::messages::{
@@ -25,9 +23,10 @@ use self::messages::{
 };
 use super::claims;
 use super::grant::PodHardware;
-use super::plan::{CPU, MEMORY};
+use super::plan::CPU;
 use crate::context::AgentContext;
 use crate::grpc::server::{self, UnaryService};
+use crate::model::resources;
 use crate::model::spec::{self, ContainerType};
 use crate::plugins::devices::HEALTHY;
 use crate::pod_table::PodTable;
@@ -35,43 +34,20 @@ use crate::settings::{CpuPolicy, MemoryPolicy};
 
 /// The directory of the socket, below that of the agent. Pods mount it, so it has to outlast restarts.
 pub const DIRECTORY: &str = "pod-resources";
-/// Connections that are served at a time. Further ones wait.
-const CONNECTIONS_MAX: usize = 64;
 /// How long a call waits for the pods after a start. Without an API server, only the static pods become known.
 const START_MAX: Duration = Duration::from_secs(5);
-const ACCEPT_PAUSE: Duration = Duration::from_millis(200);
 
 /// Serves the socket until it is dropped.
 pub async fn serve(context: &Arc<AgentContext>, pods: &PodTable) {
     let path = context.options.pods_dir.join(DIRECTORY).join("kubelet.sock");
-
-    // An earlier agent has left it.
-    let _ = std::fs::remove_file(&path);
-
-    let listener = match UnixListener::bind(&path) {
-        Ok(listener) => listener,
-        Err(error) => {
-            return tracing::warn!(%error, path = %path.display(), "cannot serve the PodResources API");
-        }
-    };
-
     let context = Arc::clone(context);
     let pods = pods.clone();
 
     let methods: UnaryService =
         Arc::new(move |method, request| call(Arc::clone(&context), pods.clone(), method, request).boxed());
 
-    let mut connections = FuturesUnordered::new();
-
-    loop {
-        tokio::select! {
-            Some(()) = connections.next() => {}
-            accepted = listener.accept(), if connections.len() < CONNECTIONS_MAX => match accepted {
-                Ok((stream, _)) => connections.push(server::serve(stream, Arc::clone(&methods)).boxed()),
-                Err(_) => tokio::time::sleep(ACCEPT_PAUSE).await,
-            },
-        }
-    }
+    let error = server::listen(&path, server::streaming(methods)).await;
+    tracing::warn!(%error, path = %path.display(), "cannot serve the PodResources API");
 }
 
 async fn call(
@@ -141,7 +117,10 @@ fn of_container(
 
         match share.resource.as_str() {
             CPU => own.cpus.extend(numbers),
-            MEMORY => own.memory.push(memory(share.units.values().sum(), numbers)),
+            resource if resources::is_memory(resource) => {
+                own.memory
+                    .push(memory(resource, share.units.values().sum(), numbers));
+            }
             resource => {
                 // The NUMA nodes of a device are unknown while its plugin is absent.
                 let stock = offers
@@ -207,9 +186,15 @@ fn allocatable(context: &AgentContext) -> AllocatableResourcesResponse {
     }
 
     if settings.memory_manager_policy == MemoryPolicy::Static {
-        for (node, bytes) in &facts.machine.memory {
-            let bytes = bytes.saturating_sub(settings.reserved_memory_of(*node));
-            all.memory.push(memory(bytes, std::iter::once(i64::from(*node))));
+        for (node, sizes) in &facts.machine.memory {
+            for (resource, bytes) in sizes {
+                let bytes = bytes.saturating_sub(settings.reserved_memory_of(*node, resource));
+
+                if bytes > 0 {
+                    all.memory
+                        .push(memory(resource, bytes, std::iter::once(i64::from(*node))));
+                }
+            }
         }
     }
 
@@ -227,9 +212,9 @@ fn device(resource: &str, id: &str, item: Option<&Item>) -> ContainerDevices {
     }
 }
 
-fn memory(bytes: u64, nodes: impl Iterator<Item = i64>) -> ContainerMemory {
+fn memory(resource: &str, bytes: u64, nodes: impl Iterator<Item = i64>) -> ContainerMemory {
     ContainerMemory {
-        resource: MEMORY.to_owned(),
+        resource: resource.to_owned(),
         bytes,
         topology: Some(topology(nodes)),
     }

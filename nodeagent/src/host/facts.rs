@@ -3,10 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use values::quantity::{Quantity, QuantityFormat};
-
-use super::machine::MachineTopology;
+use super::machine::{MachineTopology, huge_pages};
 use crate::cgroups;
+use crate::model::gates::NodeGates;
 use crate::settings::{CpuPolicy, EvictionSignal};
 use crate::{AgentOptions, ReservedResources};
 
@@ -19,6 +18,7 @@ pub struct HostFacts {
     /// Thousandths of a core.
     pub cpu_millis: u64,
     pub memory_bytes: u64,
+    pub swap_bytes: u64,
     /// Size of the file system with the pods' volumes.
     pub disk_bytes: u64,
     /// What pods may not request.
@@ -60,7 +60,8 @@ impl HostFacts {
                 .map_or(0, |amount| amount.of(capacity))
         };
 
-        let machine = MachineTopology::read(memory_bytes);
+        let huge_pages = huge_pages(Path::new(HUGE_PAGES));
+        let machine = MachineTopology::read(&options.topology_dir, memory_bytes, &huge_pages);
         let reserved_cpus = reserved_cpus(options, &machine);
         let reserved_millis = options.reserved.cpu_millis.max(1000 * reserved_cpus.len() as u64);
 
@@ -70,6 +71,7 @@ impl HostFacts {
                 .cpu_millis
                 .unwrap_or(1000 * machine.cpu_count() as u64),
             memory_bytes,
+            swap_bytes: swap(),
             disk_bytes,
             reserved: ReservedResources {
                 cpu_millis: reserved_millis,
@@ -82,7 +84,7 @@ impl HostFacts {
             },
             reserved_cpus,
             machine,
-            huge_pages: huge_pages(Path::new(HUGE_PAGES)),
+            huge_pages,
             thermal_counters: thermal_counters(Path::new("/sys/devices/system/cpu")),
             system_uuid: if uuid.is_empty() { machine_id.clone() } else { uuid },
             machine_id,
@@ -103,6 +105,16 @@ impl HostFacts {
         self.memory_bytes
             .saturating_sub(self.margin.memory_bytes + self.huge_pages.values().sum::<u64>())
             .saturating_sub(self.reserved.memory_bytes)
+    }
+
+    /// Returns the memory from which the node's working set is subtracted to report what is available. Huge pages are not
+    /// part of the working set, and yet programs cannot use them as ordinary memory.
+    pub fn usable_memory(&self, gates: NodeGates) -> u64 {
+        if !gates.subtracts_huge_pages {
+            return self.memory_bytes;
+        }
+
+        self.memory_bytes.saturating_sub(self.huge_pages.values().sum())
     }
 
     /// Returns the space of the file system with the pods' volumes that pods may request, in bytes.
@@ -158,35 +170,6 @@ fn reserved_cpus(options: &AgentOptions, machine: &MachineTopology) -> BTreeSet<
         .collect()
 }
 
-pub(super) fn huge_pages(directory: &Path) -> BTreeMap<String, u64> {
-    let read = |entry: std::fs::DirEntry| {
-        let kib: u32 = entry
-            .file_name()
-            .to_str()?
-            .strip_prefix("hugepages-")?
-            .strip_suffix("kB")?
-            .parse()
-            .ok()?;
-
-        let pages: u64 = line(entry.path().join("nr_hugepages").to_str()?).parse().ok()?;
-
-        Some((
-            format!(
-                "hugepages-{}",
-                Quantity::new(i64::from(kib) * 1024, QuantityFormat::BinarySi)
-            ),
-            pages * u64::from(kib) * 1024,
-        ))
-    };
-
-    std::fs::read_dir(directory)
-        .into_iter()
-        .flatten()
-        .flatten()
-        .filter_map(read)
-        .collect()
-}
-
 fn line(path: &str) -> String {
     std::fs::read_to_string(path)
         .unwrap_or_default()
@@ -195,8 +178,16 @@ fn line(path: &str) -> String {
 }
 
 pub(super) fn memory() -> u64 {
+    memory_info("MemTotal:")
+}
+
+pub(super) fn swap() -> u64 {
+    memory_info("SwapTotal:")
+}
+
+fn memory_info(name: &str) -> u64 {
     let info = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
-    let total = info.lines().find_map(|line| line.strip_prefix("MemTotal:"));
+    let total = info.lines().find_map(|line| line.strip_prefix(name));
     let kib = total.and_then(|rest| rest.trim().trim_end_matches("kB").trim().parse::<u64>().ok());
     kib.unwrap_or(0) * 1024
 }
@@ -247,6 +238,14 @@ mod tests {
 
         assert_eq!(facts.huge_pages, [("hugepages-2Mi".to_owned(), 6 << 20)].into());
         assert_eq!(facts.allocatable_memory(), 4 << 20);
+
+        let aware = NodeGates {
+            subtracts_huge_pages: true,
+            ..NodeGates::default()
+        };
+
+        assert_eq!(facts.usable_memory(NodeGates::default()), 10 << 20);
+        assert_eq!(facts.usable_memory(aware), 4 << 20);
     }
 
     #[test]

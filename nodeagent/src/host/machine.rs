@@ -3,6 +3,9 @@
 //! Upstream: `pkg/kubelet/cm/cpumanager/topology`.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+use values::quantity::{Quantity, QuantityFormat};
 
 use crate::settings::cpu_list;
 
@@ -18,15 +21,14 @@ pub struct LogicalCpu {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct MachineTopology {
     pub cpus: BTreeSet<LogicalCpu>,
-    /// Bytes of each NUMA node.
-    pub memory: BTreeMap<u32, u64>,
+    /// For each NUMA node, the bytes by resource: `memory` without the huge pages, and each size of those.
+    pub memory: BTreeMap<u32, BTreeMap<String, u64>>,
 }
 
 impl MachineTopology {
-    /// A kernel without NUMA has one node with all `memory`.
-    pub fn read(memory: u64) -> MachineTopology {
-        let text =
-            |path: &str| std::fs::read_to_string(format!("/sys/devices/system/{path}")).unwrap_or_default();
+    /// A kernel without NUMA has one node with all `memory` and all `pages`.
+    pub fn read(directory: &Path, memory: u64, pages: &BTreeMap<String, u64>) -> MachineTopology {
+        let text = |path: &str| std::fs::read_to_string(directory.join(path)).unwrap_or_default();
 
         let list = |path: &str| cpu_list::parse(&text(path)).unwrap_or_default();
 
@@ -60,11 +62,14 @@ impl MachineTopology {
                 .nth(3)
                 .and_then(|kib| kib.parse::<u64>().ok());
 
-            machine.memory.insert(node, kib.unwrap_or(0) * 1024);
+            let pages = huge_pages(&directory.join(format!("node/node{node}/hugepages")));
+            machine
+                .memory
+                .insert(node, by_resource(kib.unwrap_or(0) * 1024, pages));
         }
 
         if machine.memory.is_empty() {
-            machine.memory.insert(0, memory);
+            machine.memory.insert(0, by_resource(memory, pages.clone()));
         }
 
         machine
@@ -77,4 +82,44 @@ impl MachineTopology {
             count => count,
         }
     }
+}
+
+fn by_resource(total: u64, mut pages: BTreeMap<String, u64>) -> BTreeMap<String, u64> {
+    let ordinary = total.saturating_sub(pages.values().sum());
+    pages.insert("memory".to_owned(), ordinary);
+    pages
+}
+
+/// Returns the bytes by resource from a directory that has a folder for each size of huge pages.
+pub(super) fn huge_pages(directory: &Path) -> BTreeMap<String, u64> {
+    let read = |entry: std::fs::DirEntry| {
+        let kib: u32 = entry
+            .file_name()
+            .to_str()?
+            .strip_prefix("hugepages-")?
+            .strip_suffix("kB")?
+            .parse()
+            .ok()?;
+
+        let pages: u64 = std::fs::read_to_string(entry.path().join("nr_hugepages"))
+            .ok()?
+            .trim()
+            .parse()
+            .ok()?;
+
+        Some((
+            format!(
+                "hugepages-{}",
+                Quantity::new(i64::from(kib) * 1024, QuantityFormat::BinarySi)
+            ),
+            pages * u64::from(kib) * 1024,
+        ))
+    };
+
+    std::fs::read_dir(directory)
+        .into_iter()
+        .flatten()
+        .flatten()
+        .filter_map(read)
+        .collect()
 }

@@ -14,8 +14,18 @@ pub struct CgroupLimits {
     pub cpu_quota: Option<i64>,
     /// Bytes.
     pub memory: Option<i64>,
+    pub protection: Option<MemoryProtection>,
     /// Number of processes and threads.
     pub pids: Option<i64>,
     /// Bytes of huge pages by size, such as `2MB`.
     pub huge_pages: BTreeMap<String, u64>,
+}
+
+/// Bytes of memory that cgroup v2 protects from reclaim.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct MemoryProtection {
+    /// The kernel never reclaims them.
+    pub min: i64,
+    /// The kernel reclaims them only if nothing else is left.
+    pub low: i64,
 }

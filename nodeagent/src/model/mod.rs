@@ -7,7 +7,9 @@
 
 pub mod backoff;
 pub mod failure;
+pub mod gates;
 pub mod limits;
+pub mod memory;
 pub mod observed;
 pub mod pressure;
 pub mod probe;

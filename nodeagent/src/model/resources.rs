@@ -119,6 +119,44 @@ fn computed_qos(pod: &Pod) -> QosClass {
     }
 }
 
+/// Whether the pod has requests or limits of its own, besides those of its containers.
+pub fn has_pod_level(pod: &Pod) -> bool {
+    let pod_level = spec::spec(pod).resources.as_ref();
+
+    [ResourceListKind::Requests, ResourceListKind::Limits]
+        .into_iter()
+        .any(|kind| list(pod_level, kind).is_some_and(|amounts| !amounts.is_empty()))
+}
+
+/// Whether a ResourceClaim serves an extended resource of the pod, in place of a device plugin.
+pub fn is_claimed(pod: &Pod, resource: &str) -> bool {
+    let claim = pod
+        .status
+        .as_ref()
+        .and_then(|status| status.extended_resource_claim_status.as_ref());
+
+    claim.is_some_and(|claim| {
+        claim
+            .request_mappings
+            .iter()
+            .any(|one| one.resource_name == resource)
+    })
+}
+
+/// Returns how many devices the pod needs from the plugin of an extended resource.
+pub fn device_count(pod: &Pod, resource: &str) -> i128 {
+    if is_claimed(pod, resource) {
+        return 0;
+    }
+
+    of_containers(pod, ResourceListKind::Limits, resource) / 1000
+}
+
+/// Whether a resource is `memory` or a size of huge pages.
+pub fn is_memory(resource: &str) -> bool {
+    resource == "memory" || resource.starts_with(HUGE_PAGES)
+}
+
 /// Whether the node needs the pod, and never evicts it.
 pub fn is_critical(pod: &Pod) -> bool {
     spec::is_static(pod)
@@ -542,6 +580,7 @@ pub fn pod_limits(pod: &Pod, page_sizes: &[String]) -> CgroupLimits {
         cpu_shares: Some(shares(totals.cpu_request)),
         cpu_quota: totals.cpu_limit.map(quota),
         memory: totals.memory_limit.and_then(|limit| i64::try_from(limit).ok()),
+        protection: None,
         pids: None,
         huge_pages,
     }

@@ -4,6 +4,7 @@
 
 pub mod cni;
 mod extended;
+pub mod gates;
 mod handlers;
 pub mod labels;
 pub mod lease;

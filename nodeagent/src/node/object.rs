@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{
     ContainerImage, DaemonEndpoint, Node, NodeAddress, NodeCondition, NodeDaemonEndpoints, NodeSpec,
-    NodeStatus, NodeSystemInfo,
+    NodeStatus, NodeSwapStatus, NodeSystemInfo,
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
@@ -200,7 +200,9 @@ pub fn status(
             machine_id: facts.machine_id.clone(),
             operating_system: "linux".into(),
             os_image: facts.os_image.clone(),
-            swap: None,
+            swap: (facts.swap_bytes > 0).then(|| NodeSwapStatus {
+                capacity: i64::try_from(facts.swap_bytes).ok(),
+            }),
             system_uuid: facts.system_uuid.clone(),
         }),
         runtime_handlers: observation.support.node_handlers(),

@@ -12,10 +12,11 @@ use tokio::time::Instant;
 use tonic::transport::Channel;
 
 use crate::grpc;
+use crate::model::gates::NodeGates;
 
-/// A driver that reports health lists this among its versions.
-pub(crate) const SERVICE: &str = "v1alpha1.DRAResourceHealth";
-const METHOD: &str = "/v1alpha1.DRAResourceHealth/NodeWatchResources";
+/// A driver that reports health lists these among its versions. Both have the same messages.
+const V1: &str = "v1.DRAResourceHealth";
+const V1_ALPHA1: &str = "v1alpha1.DRAResourceHealth";
 /// Pause before a stream that has ended is opened again, as upstream.
 const RETRY: Duration = Duration::from_secs(5);
 /// How long a report holds unless the driver gives a time, as upstream.
@@ -82,10 +83,26 @@ impl DeviceHealthCache {
             .unwrap_or(("Unknown", String::new()))
     }
 
-    /// Reads the reports of a driver until it is dropped.
-    pub(crate) async fn follow(&self, driver: &str, channel: &Channel) {
+    /// Reads the reports of a driver until it is dropped. `versions` are the services that it offers.
+    pub(crate) async fn follow(
+        &self,
+        driver: &str,
+        versions: &[String],
+        channel: &Channel,
+        mut gates: watch::Receiver<NodeGates>,
+    ) {
         loop {
-            let ended = self.stream(driver).read(channel.clone()).await;
+            let offered = method(versions, *gates.borrow_and_update());
+
+            let Some(offered) = offered else {
+                if gates.changed().await.is_err() {
+                    return;
+                }
+
+                continue;
+            };
+
+            let ended = self.stream(driver).read(channel.clone(), offered).await;
             tracing::debug!(driver, error = ?ended.err(), "the health stream of a driver ended, retrying");
             tokio::time::sleep(RETRY).await;
         }
@@ -102,9 +119,20 @@ impl DeviceHealthCache {
     }
 }
 
+/// Kubernetes 1.37 prefers v1, which 1.36 does not know.
+fn method(versions: &[String], gates: NodeGates) -> Option<&'static str> {
+    let offers = |service: &str| versions.iter().any(|version| version == service);
+
+    if gates.is_preview && offers(V1) {
+        return Some("/v1.DRAResourceHealth/NodeWatchResources");
+    }
+
+    offers(V1_ALPHA1).then_some("/v1alpha1.DRAResourceHealth/NodeWatchResources")
+}
+
 impl HealthStream<'_> {
-    async fn read(mut self, channel: Channel) -> Result<(), tonic::Status> {
-        let mut responses = grpc::server_streaming(channel, METHOD, Vec::new()).await?;
+    async fn read(mut self, channel: Channel, method: &'static str) -> Result<(), tonic::Status> {
+        let mut responses = grpc::server_streaming(channel, method, Vec::new()).await?;
 
         loop {
             let expiry = self.devices.values().map(|(_, until)| *until).min();
@@ -248,5 +276,48 @@ mod tests {
         let changes = health.reports.subscribe();
         stream.update(response(2, 0, &"°".repeat(600)), now);
         assert!(!changes.has_changed().unwrap());
+    }
+
+    /// The driver answers with the path of the method that was called.
+    #[tokio::test]
+    async fn the_preview_prefers_v1() {
+        use futures::{FutureExt as _, StreamExt as _};
+
+        let folder = tempfile::tempdir().expect("a directory");
+        let path = folder.path().join("socket");
+
+        let methods: grpc::server::StreamingService = std::sync::Arc::new(|method, _| {
+            let first = grpc::server::single(response(1, 0, &method).encode_to_vec());
+            std::future::ready(Ok(first.chain(futures::stream::pending()).boxed())).boxed()
+        });
+
+        let mut driver = Box::pin(grpc::server::listen(&path, methods));
+        assert!(futures::poll!(&mut driver).is_pending());
+
+        for (is_preview, offered, expected) in [
+            (true, &[V1_ALPHA1, V1][..], V1),
+            (true, &[V1_ALPHA1], V1_ALPHA1),
+            (false, &[V1_ALPHA1, V1], V1_ALPHA1),
+        ] {
+            let gates = watch::Sender::new(NodeGates {
+                is_preview,
+                ..NodeGates::default()
+            });
+
+            let health = DeviceHealthCache::default();
+            let mut reports = health.reports.subscribe();
+            let versions: Vec<String> = offered.iter().map(|name| (*name).to_owned()).collect();
+            let channel = grpc::unix(path.clone());
+            let mut following = Box::pin(health.follow("x.io", &versions, &channel, gates.subscribe()));
+
+            tokio::select! {
+                error = &mut driver => panic!("{error}"),
+                () = &mut following => panic!("the gates exist"),
+                _ = reports.changed() => {}
+            }
+
+            let (_, called) = health.of("x.io", &("p".into(), "d".into()));
+            assert_eq!(called, format!("/{expected}/NodeWatchResources"));
+        }
     }
 }

@@ -79,6 +79,16 @@ pub struct RegisteredPlugin {
     pub(crate) origin: PathBuf,
 }
 
+impl RegisteredPlugin {
+    /// The path of `socket`.
+    pub(crate) fn endpoint(&self) -> &Path {
+        match self.identity.endpoint.trim_start_matches("unix://") {
+            "" => &self.origin,
+            path => Path::new(path),
+        }
+    }
+}
+
 /// The plugins in the order of their registration. While one is upgraded, two have the same name. The second field has what
 /// they report about their devices.
 #[derive(Default)]

@@ -10,6 +10,7 @@ use k8s_openapi::api::core::v1::{Pod, Taint, Toleration};
 use crate::container::sysctls;
 use crate::host::facts::HostFacts;
 use crate::model::failure::{PodFailure, PodFailureReason};
+use crate::model::gates::NodeGates;
 use crate::model::resources::{self, PodTotals};
 use crate::model::spec;
 
@@ -34,8 +35,8 @@ pub struct NodeCapacity {
 }
 
 /// Rejects a pod that sets kernel parameters which are neither safe nor `allowed`.
-pub fn admit_sysctls(pod: &Pod, allowed: &[String]) -> Result<(), PodFailure> {
-    sysctls::forbidden(pod, allowed).map_or(Ok(()), |message| {
+pub fn admit_sysctls(pod: &Pod, allowed: &[String], gates: NodeGates) -> Result<(), PodFailure> {
+    sysctls::forbidden(pod, allowed, gates).map_or(Ok(()), |message| {
         Err(refusal(PodFailureReason::SysctlForbidden, message))
     })
 }

@@ -3,10 +3,11 @@
 //! Upstream: `pkg/kubelet/status`.
 
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{ContainerStatus, Pod, PodCondition};
+use k8s_openapi::api::core::v1::{ContainerStatus, Pod, PodCondition, PodStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
 use super::reset;
+use crate::model::observed::RuntimePod;
 use crate::model::spec;
 
 /// Types of the conditions that the agent sets. Other clients own all other types, and the agent does not change
@@ -89,6 +90,25 @@ pub fn conditions(
         .chain(resetting)
         .map(|verdict| condition(pod, verdict, old, now))
         .collect()
+}
+
+/// Says why `PodReadyToStartContainers` is false, as Kubernetes 1.37 does.
+pub fn explain_sandbox(status: &mut PodStatus, observed: &RuntimePod) {
+    let ready = observed.sandboxes.iter().filter(|sandbox| sandbox.ready).count();
+
+    let message = match observed.sandboxes.first() {
+        None => "no pod sandbox exists",
+        Some(_) if ready > 1 => "multiple pod sandboxes are ready and need to be reconciled",
+        Some(newest) if !newest.ready => "pod sandbox is not ready",
+        Some(_) => "pod sandbox has no IP address",
+    };
+
+    for condition in status.conditions.iter_mut().flatten() {
+        if condition.type_ == "PodReadyToStartContainers" && condition.status == "False" {
+            condition.reason = some("PodSandboxNotReady");
+            condition.message = some(message);
+        }
+    }
 }
 
 fn resetting(phase: &str, resetting: bool) -> ConditionState {

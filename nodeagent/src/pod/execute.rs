@@ -223,6 +223,7 @@ impl PodSync {
     async fn create_cgroup(&self) -> std::io::Result<()> {
         let is_new = self.observed.containers.is_empty();
         let cgroups = &self.context.cgroups;
+        let policy = self.context.reservation_policy();
 
         let size = if is_new {
             resources::totals(&self.pod)
@@ -231,9 +232,9 @@ impl PodSync {
         };
 
         if is_new {
-            cgroups.set(&self.pod).await?
+            cgroups.set(&self.pod, policy).await?
         } else {
-            cgroups.raise(&self.pod).await?
+            cgroups.raise(&self.pod, policy).await?
         }
 
         self.send(WorkerUpdate::PodSized(size));

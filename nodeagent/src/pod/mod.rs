@@ -35,6 +35,7 @@ pub mod start;
 pub mod status;
 pub mod stop;
 pub mod supervisor;
+mod user_ids;
 pub mod worker;
 pub mod worker_state;
 

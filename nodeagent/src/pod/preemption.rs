@@ -13,50 +13,67 @@ use crate::model::spec;
 /// The message of a preempted pod, as upstream.
 pub const MESSAGE: &str = "Preempted in order to admit critical pod";
 
-/// Memory, CPU and number of pods.
-type ResourceVector = [i128; 3];
+/// Memory, CPU, the number of pods, and the number of devices of each resource that the critical pod needs.
+type ResourceVector = Vec<i128>;
 
-/// Returns the pods that make room for a critical pod. `None` if all that may end are not enough.
+/// A pod that may end, with what that frees.
+struct Candidate<'a> {
+    pod: &'a Arc<Pod>,
+    room: ResourceVector,
+}
+
+/// Returns the pods that make room for a critical pod. `None` if all that may end are not enough. `devices` has
+/// the number of healthy devices by resource.
 ///
 /// Guaranteed pods are chosen only for what all others cannot free, and burstable ones only for what is still missing then.
-pub fn victims(pod: &Pod, others: &[Arc<Pod>], capacity: NodeCapacity) -> Option<Vec<Arc<Pod>>> {
-    let wanted = room(pod);
-    let all = [capacity.memory, capacity.cpu, capacity.pods as i128];
+pub fn victims(
+    pod: &Pod,
+    others: &[Arc<Pod>],
+    capacity: NodeCapacity,
+    devices: &[(String, usize)],
+) -> Option<Vec<Arc<Pod>>> {
+    let mut all = vec![capacity.memory, capacity.cpu, capacity.pods as i128];
+    all.extend(devices.iter().map(|(_, count)| *count as i128));
 
-    let missing: ResourceVector = std::array::from_fn(|at| {
-        let used: i128 = others.iter().map(|other| room(other)[at]).sum();
+    let mut candidates: Vec<Candidate<'_>> = others
+        .iter()
+        .map(|other| Candidate {
+            pod: other,
+            room: room(other, devices),
+        })
+        .collect();
 
-        if wanted[at] > 0 {
-            used + wanted[at] - all[at]
-        } else {
-            0
-        }
-    });
+    let lack = |(at, wanted): (usize, i128)| {
+        let used: i128 = candidates.iter().map(|other| other.room[at]).sum();
+        if wanted > 0 { used + wanted - all[at] } else { 0 }
+    };
 
-    let mut candidates: Vec<&Arc<Pod>> = others.iter().filter(|other| may_preempt(pod, other)).collect();
-    candidates.sort_by(|a, b| spec::uid(a).cmp(spec::uid(b)));
-    let mut victims: Vec<&Arc<Pod>> = Vec::new();
+    let missing: ResourceVector = room(pod, devices).into_iter().enumerate().map(lack).collect();
+
+    candidates.retain(|other| may_preempt(pod, other.pod));
+    candidates.sort_by(|a, b| spec::uid(a.pod).cmp(spec::uid(b.pod)));
+    let mut victims: Vec<Candidate<'_>> = Vec::new();
 
     for class in [QosClass::Guaranteed, QosClass::Burstable, QosClass::BestEffort] {
-        let mut of_class: Vec<&Arc<Pod>> = candidates
-            .extract_if(.., |other| resources::qos(other) == class)
+        let mut of_class: Vec<Candidate<'_>> = candidates
+            .extract_if(.., |other| resources::qos(other.pod) == class)
             .collect();
 
         let mut left = candidates
             .iter()
             .chain(&victims)
-            .fold(missing, |left, other| without(left, other));
+            .fold(missing.clone(), |left, other| without(&left, &other.room));
 
         while left.iter().any(|amount| *amount > 0) {
-            let best =
-                (0..of_class.len()).min_by_key(|at| (distance(left, of_class[*at]), room(of_class[*at])))?;
+            let cost = |at: &usize| (distance(&left, &of_class[*at].room), of_class[*at].room.clone());
+            let best = (0..of_class.len()).min_by_key(cost)?;
 
-            left = without(left, of_class[best]);
+            left = without(&left, &of_class[best].room);
             victims.push(of_class.remove(best));
         }
     }
 
-    Some(victims.into_iter().cloned().collect())
+    Some(victims.iter().map(|victim| Arc::clone(victim.pod)).collect())
 }
 
 /// A static pod has no controller that would replace it.
@@ -65,21 +82,31 @@ fn may_preempt(pod: &Pod, other: &Pod) -> bool {
     !spec::is_static(other) && (!resources::is_critical(other) || priority(pod) > priority(other))
 }
 
-fn room(pod: &Pod) -> ResourceVector {
+fn room(pod: &Pod, devices: &[(String, usize)]) -> ResourceVector {
     let totals = resources::totals(pod);
+    let counts = devices
+        .iter()
+        .map(|(resource, _)| resources::device_count(pod, resource));
+
     [totals.memory_request, totals.cpu_request, 1]
+        .into_iter()
+        .chain(counts)
+        .collect()
 }
 
-fn without(missing: ResourceVector, pod: &Pod) -> ResourceVector {
-    let freed = room(pod);
-    std::array::from_fn(|at| missing[at] - freed[at])
+fn without(missing: &[i128], freed: &[i128]) -> ResourceVector {
+    missing
+        .iter()
+        .zip(freed)
+        .map(|(missing, freed)| missing - freed)
+        .collect()
 }
 
 /// The sum of the squares of the parts that are still missing after the pod has ended.
-fn distance(missing: ResourceVector, pod: &Pod) -> i128 {
-    let parts = without(missing, pod)
+fn distance(missing: &[i128], freed: &[i128]) -> i128 {
+    let parts = without(missing, freed)
         .into_iter()
-        .zip(missing)
+        .zip(missing.iter().copied())
         .filter(|(left, missing)| *left > 0 && *missing > 0);
 
     parts
@@ -122,6 +149,7 @@ mod tests {
                 memory: 100,
                 pods: 4,
             },
+            &[],
         );
 
         let names = victims.map(|pods| {

@@ -168,10 +168,14 @@ async fn apply(pod_sync: &PodSync) -> Result<(), String> {
     )?;
 
     // A container's limit may not exceed the pod's at any time. The pod therefore grows first and shrinks last.
-    cgroups.raise(pod).await.map_err(|error| error.to_string())?;
+    let policy = pod_sync.context.reservation_policy();
+    cgroups
+        .raise(pod, policy)
+        .await
+        .map_err(|error| error.to_string())?;
 
     for (container, running, wanted) in outdated {
-        let limits = resources::container_resources(pod, container, cgroups.host());
+        let limits = pod_sync.context.container_resources(pod, container);
 
         let resized = pod_sync
             .context
@@ -183,7 +187,10 @@ async fn apply(pod_sync: &PodSync) -> Result<(), String> {
         pod_sync.send(WorkerUpdate::Sized(running.id.clone(), wanted));
     }
 
-    cgroups.set(pod).await.map_err(|error| error.to_string())?;
+    cgroups
+        .set(pod, policy)
+        .await
+        .map_err(|error| error.to_string())?;
     pod_sync.send(WorkerUpdate::PodSized(resources::totals(pod)));
     Ok(())
 }

@@ -139,7 +139,7 @@ async fn start(context: &AgentContext, pod: &Pod, isolation: PodIsolation) -> Re
 
     context
         .cgroups
-        .set(pod)
+        .set(pod, None)
         .await
         .map_err(SandboxTrialError::Cgroup)?;
 

@@ -427,7 +427,7 @@ fn describe(
         attempt,
         environment: inputs.environment,
         mounts: volumes::may_hang(|| mounts(pod_sync, container, attempt, inputs))?,
-        resources: resources::container_resources(&pod_sync.pod, container, context.cgroups.host()),
+        resources: context.container_resources(&pod_sync.pod, container),
         node_name: &context.options.node_name,
         security: NodeSecurity {
             seccomp_directory: &seccomp_dir,

@@ -343,12 +343,21 @@ impl Supervisor {
             return Err(refusal);
         }
 
-        admission::admit_sysctls(pod, &self.context.options.kubelet.allowed_unsafe_sysctls)?;
+        self.admit_sysctls(pod)?;
         self.admit_affinity(pod)?;
+
+        if let Some(victims) = self.victims_for_devices(pod) {
+            return Ok(victims);
+        }
 
         self.fits(pod)
             .map(|()| Vec::new())
             .or_else(|refusal| self.victims(pod, refusal))
+    }
+
+    fn admit_sysctls(&self, pod: &Pod) -> Result<(), PodFailure> {
+        let allowed = &self.context.options.kubelet.allowed_unsafe_sysctls;
+        admission::admit_sysctls(pod, allowed, self.context.gates())
     }
 
     /// Checks whether the node has room for the pod beside the others.
@@ -445,6 +454,8 @@ impl Supervisor {
             .expect("no panic while held")
             .insert(uid.clone(), entry);
 
+        self.pods.membership.send_replace(());
+
         let done = handle.done.clone();
         let finished = self.finished.0.clone();
         let other = self.handles.insert(uid.clone(), handle);
@@ -474,6 +485,8 @@ impl Supervisor {
             .write()
             .expect("no panic while held")
             .remove(uid);
+
+        self.pods.membership.send_replace(());
     }
 
     /// Wakes the worker that has not seen this end yet. One that has never seen the id is about to look, because it has just

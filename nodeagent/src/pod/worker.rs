@@ -448,6 +448,10 @@ impl PodWorker {
             now,
         });
 
+        if self.context.gates().is_preview {
+            super::conditions::explain_sandbox(&mut status, &self.observed);
+        }
+
         if let Some(ending) = &desired.ending {
             ending.mark(&mut status);
         }

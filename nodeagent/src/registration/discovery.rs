@@ -7,26 +7,22 @@ use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use ::controller_runtime::{DeleteOptions, ResourceType};
-use api_objects::tree::str_at;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use json_tree::Value;
-use k8s_openapi::api::resource::v1::ResourceSlice;
 use proto::plugins::{Identity, Verdict};
 use tokio_util::sync::CancellationToken;
 
 use super::csi_node;
 use crate::context::AgentContext;
+use crate::plugins::devices;
 use crate::plugins::registry::{CLAIMS, DEVICES, PluginSocket, RegisteredPlugin, STORAGE};
-use crate::plugins::{devices, health};
 
 /// The directories that plugins mount from the node.
 pub const DIRECTORIES: [&str; 3] = ["plugins_registry", "plugins", "device-plugins"];
 const SCAN_EVERY: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_mins(2);
-/// Time after which the devices of a driver that has left are no longer offered, as upstream.
-const ABSENCE_MAX: Duration = Duration::from_secs(30);
+/// Pause after a storage driver that has left could not be removed from the API.
+const WITHDRAW_RETRY: Duration = Duration::from_secs(30);
 
 /// Runs until it is dropped.
 pub async fn run(context: &AgentContext) {
@@ -102,16 +98,12 @@ async fn follow(context: &AgentContext, origin: PathBuf, removed: CancellationTo
             .await;
     }
 
-    if kind == CLAIMS
-        && plugin
-            .identity
-            .versions
-            .iter()
-            .any(|version| version == health::SERVICE)
-    {
-        removed
-            .run_until_cancelled(context.plugins.health().follow(name, &plugin.socket.0))
-            .await;
+    if kind == CLAIMS {
+        let versions = &plugin.identity.versions;
+        let health = context.plugins.health();
+        let reports = health.follow(name, versions, &plugin.socket.0, context.gates.subscribe());
+
+        removed.run_until_cancelled(reports).await;
     }
 
     removed.cancelled().await;
@@ -124,15 +116,12 @@ async fn follow(context: &AgentContext, origin: PathBuf, removed: CancellationTo
 
     tracing::info!(kind, name, "plugin removed");
 
-    if kind == CLAIMS {
-        tokio::time::sleep(ABSENCE_MAX).await;
-    }
-
-    while context.plugins.find(kind, name).await.is_none()
-        && let Err(error) = withdraw(context, &plugin.identity).await
+    while kind == STORAGE
+        && context.plugins.find(kind, name).await.is_none()
+        && let Err(error) = csi_node::set(context, name, None).await
     {
         tracing::warn!(name, %error, "failed to remove plugin from the API, retrying");
-        tokio::time::sleep(ABSENCE_MAX).await;
+        tokio::time::sleep(WITHDRAW_RETRY).await;
     }
 }
 
@@ -194,36 +183,4 @@ async fn register(context: &AgentContext, origin: &Path) -> Result<RegisteredPlu
     } else {
         Err(verdict.error)
     }
-}
-
-/// Removes what the API says about a plugin on this node.
-async fn withdraw(context: &AgentContext, plugin: &Identity) -> Result<(), kube::Error> {
-    if plugin.kind == STORAGE {
-        csi_node::set(context, &plugin.name, None).await?;
-    }
-
-    if plugin.kind == CLAIMS {
-        let client = context.objects.client();
-        let slices = ResourceType::of::<ResourceSlice>();
-        let own = format!("spec.nodeName={}", context.options.node_name);
-
-        for slice in client
-            .list::<Value>(&slices, "", &[("fieldSelector", &own)])
-            .await?
-            .items
-        {
-            if slice["spec"]["driver"] == plugin.name {
-                client
-                    .delete(
-                        &slices,
-                        "",
-                        str_at(&slice, "metadata.name"),
-                        &DeleteOptions::default(),
-                    )
-                    .await?;
-            }
-        }
-    }
-
-    Ok(())
 }

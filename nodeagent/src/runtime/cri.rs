@@ -44,6 +44,17 @@ pub struct CriClient {
     metrics: AgentMetrics,
 }
 
+#[derive(Clone, PartialEq, Message)]
+struct CheckpointContainerRequest {
+    #[prost(string, tag = "1")]
+    container_id: String,
+    #[prost(string, tag = "2")]
+    location: String,
+    /// Seconds.
+    #[prost(int64, tag = "3")]
+    timeout: i64,
+}
+
 /// State of the event stream.
 #[derive(Default)]
 struct EventStreamState {
@@ -427,6 +438,21 @@ impl ContainerRuntime for CriClient {
                     stderr,
                 })
             },
+        )
+    }
+
+    fn checkpoint(&self, id: String, archive: String, timeout: Duration) -> RuntimeFuture<'_, ()> {
+        let request = CheckpointContainerRequest {
+            container_id: id,
+            location: archive,
+            timeout: i64::try_from(timeout.as_secs()).unwrap_or(i64::MAX),
+        };
+
+        self.call_within(
+            timeout,
+            "/runtime.v1.RuntimeService/CheckpointContainer",
+            request,
+            |(): ()| Ok(()),
         )
     }
 

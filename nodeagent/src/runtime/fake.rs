@@ -143,6 +143,13 @@ impl FakeRuntime {
             .collect()
     }
 
+    /// Returns the limits with which the newest container of this name was created.
+    pub fn limits_of(&self, name: &str) -> Option<api::LinuxContainerResources> {
+        let state = self.lock();
+        let held = state.containers.values().rfind(|held| held.name() == name)?;
+        held.config.linux.clone()?.resources
+    }
+
     /// Returns how often the whole node was listed, and how often one pod.
     pub fn lists(&self) -> [u64; 2] {
         let state = self.lock();
@@ -546,6 +553,17 @@ impl ContainerRuntime for FakeRuntime {
                 stdout: Vec::new(),
                 stderr: Vec::new(),
             })
+        })
+    }
+
+    fn checkpoint(&self, id: String, archive: String, timeout: Duration) -> RuntimeFuture<'_, ()> {
+        self.apply(|state| {
+            let call = format!(
+                "checkpoint {} within {timeout:?} to {archive}",
+                state.container(&id)?.name()
+            );
+            state.calls.push(call);
+            Ok(())
         })
     }
 

@@ -129,6 +129,9 @@ pub trait ContainerRuntime: Send + Sync + 'static {
     /// Runs a command and waits for its end. Fails with DeadlineExceeded after `timeout`.
     fn exec(&self, id: String, command: Vec<String>, timeout: Duration) -> RuntimeFuture<'_, ExecOutput>;
 
+    /// Writes the state of a running container into an archive at this path. The container keeps running.
+    fn checkpoint(&self, id: String, archive: String, timeout: Duration) -> RuntimeFuture<'_, ()>;
+
     /// Returns the URL for the streams of a new process.
     fn exec_url(&self, request: api::ExecRequest) -> RuntimeFuture<'_, String>;
 

@@ -2,21 +2,19 @@
 
 use std::fmt::Write as _;
 use std::io;
-use std::path::Path as FilePath;
+use std::path::{Path, PathBuf};
 
 use axum::body::Body;
-use axum::extract::{Path, State};
 use axum::response::{IntoResponse, Response};
 use http::{StatusCode, header};
 use tokio::io::AsyncReadExt;
 use tokio_util::io::ReaderStream;
 use values::percent::{self, AsciiSet};
 
-use super::extract::RunningAgent;
 use super::reply::HttpRefusal;
 
 /// The folder or the file at a path.
-enum PathContent {
+pub enum PathContent {
     /// The sorted names in a folder. Those of folders end with a slash.
     Folder(Vec<String>),
     /// An open file and its length.
@@ -24,14 +22,9 @@ enum PathContent {
 }
 
 /// Lists a folder or sends a file.
-pub async fn files(
-    State(agent): State<RunningAgent>,
-    path: Option<Path<String>>,
-) -> Result<Response, HttpRefusal> {
-    let path = path.map(|Path(path)| path).unwrap_or_default();
-    let logs = agent.context.options.logs_dir.clone();
+pub async fn serve(root: PathBuf, path: String) -> Result<Response, HttpRefusal> {
     let wanted = path.clone();
-    let search = tasks::spawn_blocking(move || find(logs.parent().unwrap_or(&logs), &wanted));
+    let search = tasks::spawn_blocking(move || find(&root, &wanted));
 
     match search.await.map_err(io::Error::other)? {
         Ok(PathContent::Folder(names)) => {
@@ -59,7 +52,8 @@ pub async fn files(
     }
 }
 
-fn find(root: &FilePath, path: &str) -> io::Result<PathContent> {
+/// Opens what a path names, unless that is outside of `root`.
+pub fn find(root: &Path, path: &str) -> io::Result<PathContent> {
     let root = root.canonicalize()?;
     let found = root.join(path).canonicalize()?;
 

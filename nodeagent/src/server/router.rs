@@ -17,7 +17,7 @@ use super::access::{self, DelegatedAuth};
 use super::extract::RunningAgent;
 use super::identity::AuthenticatedClient;
 use super::reply::{self, HttpRefusal};
-use super::{blobs, configz, exec, files, logs, orders, portforward, stats};
+use super::{blobs, checkpoint, configz, exec, journal, logs, orders, portforward, run, stats};
 use crate::AgentMetrics;
 
 /// All paths, with upstream's names. A pod's uid in a path is accepted and ignored.
@@ -37,8 +37,14 @@ pub fn router(agent: RunningAgent) -> Router {
         .route("/pods", any(pods))
         .route("/runningpods", any(running_pods))
         .route("/containerLogs/{namespace}/{pod}/{container}", any(logs::logs))
-        .route("/logs", get(files::files))
-        .route("/logs/{*path}", get(files::files))
+        .route("/logs", get(journal::logs))
+        .route("/logs/{*path}", get(journal::logs))
+        .route("/run/{namespace}/{pod}/{container}", post(run::run))
+        .route("/run/{namespace}/{pod}/{uid}/{container}", post(run::run))
+        .route(
+            "/checkpoint/{namespace}/{pod}/{container}",
+            post(checkpoint::checkpoint),
+        )
         .route("/exec/{namespace}/{pod}/{container}", any(exec::exec))
         .route("/exec/{namespace}/{pod}/{uid}/{container}", any(exec::exec))
         .route("/attach/{namespace}/{pod}/{container}", any(exec::attach))

@@ -68,7 +68,7 @@ pub async fn summary(State(agent): State<RunningAgent>, query: AgentQuery) -> Re
 
     let read = tasks::spawn_blocking(move || {
         let options = &context.options;
-        let memory = context.facts.memory_bytes;
+        let memory = context.facts.usable_memory(context.gates());
 
         let details = images.map(|images| SummaryDetails {
             images,

@@ -6,6 +6,19 @@ const SIGNALS: &str =
     "{memory.available nodefs.available nodefs.inodesFree imagefs.available imagefs.inodesFree pid.available
     containerfs.available containerfs.inodesFree}";
 
+const HUGE_PAGES: &str =
+    "hugepages-64Ki hugepages-2Mi hugepages-32Mi hugepages-512Mi hugepages-1Gi hugepages-16Gi";
+
+/// Fields that have no effect if their value is wrong. Released versions accept any value, and a node must start after an
+/// upgrade.
+pub(super) const TOLERATED: [&str; 5] = [
+    "enableSystemLogQuery",
+    "featureGates",
+    "memoryReservationPolicy",
+    "memorySwap",
+    "memoryThrottlingFactor",
+];
+
 /// The fields that act, as a shape of [`values::keys`].
 fn acting() -> String {
     format!(
@@ -13,27 +26,29 @@ fn acting() -> String {
         evictionSoftGracePeriod{SIGNALS} evictionMinimumReclaim{SIGNALS} evictionMaxPodGracePeriod
         evictionPressureTransitionPeriod mergeDefaultEvictionSettings imageGCHighThresholdPercent imageGCLowThresholdPercent
         imageMinimumGCAge imageMaximumGCAge cpuManagerPolicy reservedSystemCPUs memoryManagerPolicy
-        reservedMemory{{numaNode limits{{memory}}}} topologyManagerPolicy topologyManagerScope shutdownGracePeriod
+        reservedMemory{{numaNode limits{{memory {HUGE_PAGES}}}}}
+        topologyManagerPolicy topologyManagerScope shutdownGracePeriod
         shutdownGracePeriodCriticalPods maxPods resolvConf failSwapOn allowedUnsafeSysctls address seccompDefault podPidsLimit
         kubeReserved{{cpu memory ephemeral-storage pid}} systemReserved{{cpu memory ephemeral-storage pid}}
-        registerWithTaints{{key value effect timeAdded}}"
+        registerWithTaints{{key value effect timeAdded}} memorySwap{{swapBehavior}} memoryReservationPolicy
+        memoryThrottlingFactor enableSystemLogQuery featureGates"
     )
 }
 
 const WITHOUT_EFFECT: &str = "
     authentication{x509{clientCAFile} webhook{enabled cacheTTL} anonymous{enabled}}
     authorization{mode webhook{cacheAuthorizedTTL cacheUnauthorizedTTL}}
-    logging{format flushFrequency verbosity vmodule options} memorySwap{swapBehavior} userNamespaces{idsPerPod}
+    logging{format flushFrequency verbosity vmodule options} userNamespaces{idsPerPod}
     crashLoopBackOff{maxContainerRestartPeriod} tracing{endpoint samplingRatePerMillion}
     cgroupDriver cgroupRoot cgroupsPerQOS clusterDNS clusterDomain configMapAndSecretChangeDetectionStrategy
     containerLogMaxWorkers containerLogMonitorInterval containerRuntimeEndpoint contentType cpuCFSQuota cpuCFSQuotaPeriod
     cpuManagerPolicyOptions cpuManagerReconcilePeriod enableContentionProfiling enableControllerAttachDetach
     enableDebugFlagsHandler enableDebuggingHandlers enableProfilingHandler enableServer enableSystemLogHandler
-    enableSystemLogQuery enforceNodeAllocatable eventBurst eventRecordQPS failCgroupV1 featureGates fileCheckFrequency
+    enforceNodeAllocatable eventBurst eventRecordQPS failCgroupV1 fileCheckFrequency
     hairpinMode healthzBindAddress healthzPort httpCheckFrequency imagePullCredentialsVerificationPolicy imageServiceEndpoint
     iptablesDropBit iptablesMasqueradeBit kernelMemcgNotification kubeAPIBurst kubeAPIQPS kubeReservedCgroup kubeletCgroups
-    localStorageCapacityIsolation makeIPTablesUtilChains maxOpenFiles maxParallelImagePulls memoryReservationPolicy
-    memoryThrottlingFactor nodeLeaseDurationSeconds nodeStatusMaxImages nodeStatusReportFrequency nodeStatusUpdateFrequency
+    localStorageCapacityIsolation makeIPTablesUtilChains maxOpenFiles maxParallelImagePulls
+    nodeLeaseDurationSeconds nodeStatusMaxImages nodeStatusReportFrequency nodeStatusUpdateFrequency
     oomScoreAdj podCIDR podLogsDir podsPerCore port preloadedImagesVerificationAllowlist protectKernelDefaults
     providerID qosReserved readOnlyPort registerNode registryBurst registryPullQPS rotateCertificates runOnce
     runtimeRequestTimeout serializeImagePulls serverTLSBootstrap showHiddenMetricsForVersion

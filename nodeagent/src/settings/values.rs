@@ -1,6 +1,6 @@
 //! The types of values in a KubeletConfiguration.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::SignedDuration;
 use json_tree::Value;
@@ -74,17 +74,50 @@ pub struct DurationSetting(pub SignedDuration);
 pub struct CpuSetSetting(pub BTreeSet<u32>);
 
 /// The memory of a NUMA node that containers do not get exclusively.
-#[derive(Debug, Clone, Copy, PartialEq, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct NodeMemory {
     pub numa_node: u32,
-    pub limits: MemoryLimits,
+    /// By resource: `memory`, or a size of huge pages.
+    pub limits: BTreeMap<String, ByteQuantity>,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct MemoryLimits {
-    pub memory: ByteQuantity,
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct MemorySwap {
+    pub swap_behavior: SwapBehavior,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
+pub enum SwapBehavior {
+    #[default]
+    #[serde(alias = "")]
+    NoSwap,
+    LimitedSwap,
+}
+
+/// Whether the memory that pods request is protected from reclaim.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+pub enum ReservationPolicy {
+    None,
+    TieredReservation,
+}
+
+/// Thousandths, from a number above 0 and at most 1.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(try_from = "Value")]
+pub struct ThrottlingFactor(pub u64);
+
+impl TryFrom<Value> for ThrottlingFactor {
+    type Error = String;
+
+    fn try_from(value: Value) -> Result<Self, String> {
+        let factor = value.as_f64().filter(|factor| *factor > 0.0 && *factor <= 1.0);
+
+        factor
+            .map(|factor| ThrottlingFactor((factor * 1000.0).round() as u64))
+            .ok_or_else(|| format!("{value} is not above 0 and at most 1"))
+    }
 }
 
 /// What pods may not request.

@@ -1,10 +1,8 @@
 //! Who may have a persistent volume on the node. The volumes here are never mounted, which would need root.
 
-use std::time::{Duration, Instant};
-
 use json_tree::{Value, json};
 
-use super::{Bench, PODS, is_ready, pod, single_threaded};
+use super::{Bench, PODS, is_ready, pod, single_threaded, until};
 
 const NODE: &str = "/api/v1/nodes/node-a";
 
@@ -33,15 +31,6 @@ fn add_user(bench: &Bench, name: &str, claim: &str) {
     user["spec"]["volumes"] = json!([{"name": "v", "persistentVolumeClaim": {"claimName": claim}}]);
     user["spec"]["containers"][0]["volumeDevices"] = json!([{"name": "v", "devicePath": "/v"}]);
     bench.api.put(PODS, user);
-}
-
-async fn until(what: &str, holds: impl Fn() -> bool) {
-    let begun = Instant::now();
-
-    while !holds() {
-        assert!(begun.elapsed() < Duration::from_secs(20), "{what}");
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
 }
 
 async fn is_refused(bench: &Bench, name: &str) {

@@ -6,6 +6,7 @@
 mod api;
 mod claims;
 mod critical;
+mod hardware;
 mod healing;
 mod isolation;
 mod lifecycle;
@@ -13,6 +14,7 @@ mod network;
 mod objects;
 #[path = "../rig/pki.rs"]
 mod pki;
+mod preview;
 mod replace;
 #[path = "../rig/rules.rs"]
 mod rules;
@@ -29,7 +31,7 @@ use api::Api;
 use base64::Engine as _;
 use json_tree::{Value, json};
 use nodeagent::runtime::fake::FakeRuntime;
-use nodeagent::{AgentError, AgentOptions, ServerTls};
+use nodeagent::{AgentError, AgentOptions, KubeletConfiguration, ServerTls};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
@@ -67,6 +69,18 @@ impl Bench {
         options.cni_conf_dir = None;
         options.cgroup_root = String::new();
         options
+    }
+
+    /// The options with these fields of a KubeletConfiguration.
+    fn options_with(&self, fields: &str) -> AgentOptions {
+        let path = self.dir.path().join("kubelet.yaml");
+        let head = "apiVersion: kubelet.config.k8s.io/v1beta1\nkind: KubeletConfiguration";
+        std::fs::write(&path, format!("{head}\n{fields}\n")).expect("written");
+
+        AgentOptions {
+            kubelet: KubeletConfiguration::read(&path).expect("valid").on_shared_disk(),
+            ..self.options()
+        }
     }
 
     fn run(
@@ -156,6 +170,25 @@ fn is_ready(pod: &Value) -> bool {
         list.iter()
             .any(|condition| condition["type"] == "Ready" && condition["status"] == "True")
     })
+}
+
+async fn until(what: &str, holds: impl Fn() -> bool) {
+    let begun = Instant::now();
+
+    while !holds() {
+        assert!(begun.elapsed() < Duration::from_secs(20), "{what}");
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+}
+
+/// Advances the clock of the agent's timers, and lets it work after each second.
+async fn pass(seconds: u32) {
+    for _ in 0..seconds {
+        tokio::time::pause();
+        tokio::time::advance(Duration::from_secs(1)).await;
+        tokio::time::resume();
+        tokio::time::sleep(Duration::from_millis(2)).await;
+    }
 }
 
 fn single_threaded() -> tokio::runtime::Runtime {

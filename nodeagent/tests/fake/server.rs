@@ -21,9 +21,14 @@ pub(super) struct ServedAgent {
 
 impl ServedAgent {
     pub(super) async fn start() -> Self {
+        Self::start_with("").await
+    }
+
+    /// `fields` are those of its KubeletConfiguration.
+    async fn start_with(fields: &str) -> Self {
         let bench = Bench::new();
         let pki = Pki::new();
-        let mut options = bench.options();
+        let mut options = bench.options_with(fields);
         options.listen = "127.0.0.1:0".parse().expect("an address");
         options.tls = Some(pki.server());
         let agent = bench.start_with(options);
@@ -328,7 +333,6 @@ fn paths_and_their_answers() {
             "GET /exec/default/web",
             "GET /containerLogs/a/b/c/d",
             "GET /debug/pprof/",
-            "POST /checkpoint/default/web/a",
         ] {
             served.check(request, &unknown).await;
         }
@@ -339,6 +343,8 @@ fn paths_and_their_answers() {
             "POST /exec/default/nope/a",
             "GET /attach/default/nope/uid/a",
             "GET /portForward/default/nope",
+            "POST /run/default/nope/a?cmd=x",
+            "POST /checkpoint/default/nope/a",
         ] {
             served.check(request, &missing).await;
         }
@@ -437,6 +443,109 @@ fn the_files_with_logs_can_be_read() {
                 )
                 .await;
         }
+
+        served.agent.stop().await;
+    });
+}
+
+#[test]
+fn the_log_of_a_service_needs_the_setting_and_the_permission() {
+    single_threaded().block_on(async {
+        for is_enabled in [false, true] {
+            let served = ServedAgent::start_with(&format!("enableSystemLogQuery: {is_enabled}")).await;
+            let logs = served.bench.dir.path();
+            std::fs::write(logs.join("made-up.log"), "one\n").expect("a file");
+            std::os::unix::fs::symlink("/etc/hostname", logs.join("outside.log")).expect("a link");
+
+            for (query, status, part) in [
+                ("made-up", "200", "\r\none\n"),
+                ("/made-up.log", "200", " | one\n"),
+                ("outside", "200", "log not found for outside"),
+                ("..", "200", "log not found for .."),
+                ("/../../../../etc/hostname", "404", "not found"),
+                ("made-up&tailLines=1", "200", "omit the options"),
+                ("made-up&tailLines=x", "400", "tailLines"),
+                ("a;b", "406", "query"),
+            ] {
+                let answer = served
+                    .ask(Some(API_SERVER), &format!("GET /logs/?query={query}"))
+                    .await;
+                let (status, part) = if is_enabled {
+                    (status, part)
+                } else {
+                    ("200", "<!doctype html>")
+                };
+
+                assert!(
+                    answer.starts_with(status) && answer.contains(part),
+                    "{query}: {answer}"
+                );
+            }
+
+            let answer = served
+                .ask(Some(("eve", "people")), "GET /logs/?query=made-up")
+                .await;
+            assert!(
+                answer.starts_with("403") && answer.ends_with("[log])"),
+                "{answer}"
+            );
+            served.agent.stop().await;
+        }
+    });
+}
+
+#[test]
+fn commands_and_checkpoints_need_their_permissions() {
+    single_threaded().block_on(async {
+        let served = ServedAgent::start().await;
+        served.bench.runtime.take_calls();
+        let run = "POST /run/default/web/a?cmd=ls+-l";
+        let checkpoint = "POST /checkpoint/default/web/a?timeout=9";
+
+        for (request, subresource) in [(run, "[proxy])"), (checkpoint, "[checkpoint])")] {
+            assert!(served.ask(None, request).await.starts_with("401"));
+            let answer = served.ask(Some(("eve", "people")), request).await;
+            assert!(
+                answer.contains("verb=create") && answer.ends_with(subresource),
+                "{answer}"
+            );
+        }
+
+        // A GET would need only the permission to read.
+        for (request, status) in [
+            ("GET /run/default/web/a?cmd=ls", "405"),
+            ("GET /checkpoint/default/web/a", "405"),
+            ("POST /run/default/web/a", "400"),
+            ("POST /checkpoint/default/web/a?timeout=-1", "400"),
+            ("POST /checkpoint/default/web/..%2Fb", "404"),
+        ] {
+            let answer = served.ask(Some(API_SERVER), request).await;
+            assert!(answer.starts_with(status), "{request}: {answer}");
+        }
+
+        assert_eq!(served.bench.runtime.take_calls(), [""; 0]);
+        served.check(run, &text("200 OK", "")).await;
+        let failed = text("500 Internal Server Error", "command \"false\" exited with 1: ");
+        served
+            .check("POST /run/default/web/uid/a?cmd=false", &failed)
+            .await;
+
+        let answer = served.ask(Some(API_SERVER), checkpoint).await;
+        let archive = answer.rsplit('"').nth(1).expect("a path");
+        let folder = served.bench.options().pods_dir.join("checkpoints");
+        assert!(
+            archive.starts_with(&format!("{}/checkpoint-web_default-a-", folder.display())),
+            "{answer}"
+        );
+
+        assert_eq!(
+            served.bench.runtime.take_calls(),
+            [
+                "exec in a: ls -l",
+                "exec in a: false",
+                &format!("checkpoint a within 9s to {archive}")
+            ]
+        );
 
         served.agent.stop().await;
     });

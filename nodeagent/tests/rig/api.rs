@@ -280,7 +280,7 @@ fn matches_all(collection: &str, path: &str) -> bool {
 }
 
 fn is_collection(path: &str) -> bool {
-    const KINDS: [&str; 9] = [
+    const KINDS: [&str; 10] = [
         "clustertrustbundles",
         "pods",
         "services",
@@ -289,6 +289,7 @@ fn is_collection(path: &str) -> bool {
         "secrets",
         "events",
         "leases",
+        "resourceslices",
         "serviceaccounts",
     ];
 

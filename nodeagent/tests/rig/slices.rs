@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Command;
 
 use json_tree::{Value, json};
-use nodeagent::AgentOptions;
+use nodeagent::{AgentOptions, KubeletConfiguration};
 use tokio_util::sync::CancellationToken;
 
 use crate::api::Api;
@@ -15,6 +15,10 @@ use crate::{image, resize};
 /// The directory of containerd's socket.
 const RUNTIME: &str = "/run/containerd";
 const ROOT: &str = "/sys/fs/cgroup/kubepods.slice";
+
+const SETTINGS: &str = "{apiVersion: kubelet.config.k8s.io/v1beta1, kind: KubeletConfiguration,
+    featureGates: {MemoryQoS: true}, memoryReservationPolicy: TieredReservation, memoryThrottlingFactor: 0.5,
+    memorySwap: {swapBehavior: LimitedSwap}}";
 
 fn pod(name: &str, resources: &Value) -> Value {
     json!({"metadata": {"name": name, "uid": format!("{name}-1")}, "spec": {
@@ -40,7 +44,10 @@ pub fn run() {
         let api = Api::new();
         let stop = CancellationToken::new();
         let mut options = AgentOptions::new("node-a", [127, 0, 0, 1].into());
-        options.kubelet = options.kubelet.on_shared_disk();
+        std::fs::write("/run/kubelet.yaml", SETTINGS).expect("written");
+        let settings = KubeletConfiguration::read(Path::new("/run/kubelet.yaml"));
+        options.kubelet = settings.expect("valid").on_shared_disk();
+        swap_on();
         options.pod_cidrs = vec!["10.244.1.0/24".into()];
         options.kubelet.pod_pids_limit = 100;
         std::fs::write("/proc/sys/vm/nr_hugepages", "3").expect("the machine has huge pages");
@@ -60,6 +67,36 @@ pub fn run() {
     });
 }
 
+fn swap_on() {
+    let script =
+        "echo 512M >/sys/block/zram0/disksize && busybox mkswap /dev/zram0 && busybox swapon /dev/zram0";
+    let output = Command::new("sh").args(["-c", script]).output().expect("a shell");
+    assert!(output.status.success(), "{output:?}");
+}
+
+/// Only the Burstable container may swap and is throttled. Its share is about a quarter of its request.
+fn memory(name: &str, slice: &str, id: &str) {
+    let scope = format!("{slice}/cri-containerd-{id}.scope");
+
+    let (swap, high, protection) = match name {
+        "guaranteed" => (0..1, "max\n", ["33554432\n", "0\n"]),
+        "burstable" => (500_000..600_000, "33554432\n", ["0\n", "2097152\n"]),
+        _ => (0..1, "max\n", ["0\n", "0\n"]),
+    };
+
+    let share: u64 = read(&format!("{scope}/memory.swap.max"))
+        .trim()
+        .parse()
+        .expect("a limit");
+    assert!(swap.contains(&share), "{name} has {share} bytes of swap");
+    assert_eq!(read(&format!("{scope}/memory.high")), high, "{name}");
+
+    for cgroup in [slice, &scope] {
+        let found = ["min", "low"].map(|file| read(&format!("{cgroup}/memory.{file}")));
+        assert_eq!(found, protection, "{cgroup}");
+    }
+}
+
 /// Runs one pod of each class.
 async fn classes(api: &Api) {
     let both = json!({"cpu": "500m", "memory": "32Mi"});
@@ -75,7 +112,7 @@ async fn classes(api: &Api) {
         ),
         (
             "burstable",
-            json!({"requests": {"cpu": "250m"}}),
+            json!({"requests": {"cpu": "250m", "memory": "2Mi"}, "limits": {"memory": "62Mi"}}),
             "kubepods-burstable.slice/kubepods-burstable-podburstable_1.slice",
             10,
             "999\n",
@@ -123,12 +160,15 @@ async fn classes(api: &Api) {
             "{name}"
         );
 
+        memory(name, slice, id);
+
         let link = format!("/var/log/containers/{name}_default_c-{id}.log");
         assert!(Path::new(&link).exists(), "log collectors find {link}");
     }
 
     assert_eq!(read("kubepods-burstable.slice/cpu.weight"), "10\n");
     assert_eq!(read("kubepods-besteffort.slice/cpu.weight"), "1\n");
+    assert_eq!(read("memory.min"), format!("{}\n", 34 << 20));
 
     for (name, _, slice, ..) in &all {
         api.delete(&format!("{PODS}/{name}"), 1);
@@ -142,6 +182,7 @@ async fn classes(api: &Api) {
     }
 
     assert_eq!(read("kubepods-burstable.slice/cpu.weight"), "1\n");
+    assert_eq!(read("memory.min"), "0\n");
 }
 
 /// The kernel gives a pod the two pages that it requests, and refuses the third one of the node.

@@ -11,11 +11,12 @@ use super::{Supervisor, needs_admission};
 use crate::model::failure::PodFailure;
 use crate::model::spec;
 use crate::node::labels::{NodeLabels, note_taints};
-use crate::node::sync;
+use crate::node::{gates, sync};
 use crate::pod::admission;
 
 impl Supervisor {
-    /// Reads the labels of the node if those of the watch exclude a new pod of the event.
+    /// Reads the labels of the node if those of the watch exclude a new pod of the event, and the gates if
+    /// the known ones do.
     pub(super) async fn read_labels_for(&mut self, event: &WatcherEvent<Pod>) {
         let pods = match event {
             WatcherEvent::Listed(pods) => pods.as_slice(),
@@ -27,6 +28,14 @@ impl Supervisor {
             let is_mirror = spec::annotation(pod, spec::MIRROR).is_some();
             !is_mirror && !self.handles.contains_key(spec::uid(pod)) && needs_admission(pod)
         };
+
+        if pods
+            .iter()
+            .filter(is_new)
+            .any(|pod| self.admit_sysctls(pod).is_err())
+        {
+            gates::refresh(&self.context).await;
+        }
 
         if pods
             .iter()

@@ -25,17 +25,44 @@ impl Supervisor {
             return Err(refusal);
         }
 
-        // No pod ends for one that is also refused for another reason than room.
         let others = self.others(pod);
+        self.admit_with_room(pod, &others)?;
+        preemption::victims(pod, &others, self.capacity(), &[]).ok_or(refusal)
+    }
 
+    /// The pods that have to end so that a critical pod also gets its devices. `None` if that is impossible, or if its
+    /// plugins are absent; the pod then waits for the devices like any other.
+    pub(super) fn victims_for_devices(&self, pod: &Pod) -> Option<Vec<Arc<Pod>>> {
+        // The directory shows that an earlier agent has accepted the pod.
+        if !resources::is_critical(pod) || self.context.options.pod_dir(spec::uid(pod)).exists() {
+            return None;
+        }
+
+        let offered = self.context.devices.counts().into_iter();
+
+        let devices: Vec<(String, usize)> = offered
+            .map(|(resource, _, healthy)| (resource, healthy))
+            .filter(|(resource, _)| resources::device_count(pod, resource) > 0)
+            .collect();
+
+        if devices.is_empty() {
+            return None;
+        }
+
+        let others = self.others(pod);
+        self.admit_with_room(pod, &others).ok()?;
+        preemption::victims(pod, &others, self.capacity(), &devices)
+    }
+
+    /// No pod ends for one that is also refused for another reason than room.
+    fn admit_with_room(&self, pod: &Pod, others: &[Arc<Pod>]) -> Result<(), PodFailure> {
         let endless = NodeCapacity {
             cpu: i128::MAX,
             memory: i128::MAX,
             pods: usize::MAX,
         };
 
-        admission::admit(pod, others.iter().map(Arc::as_ref), endless, &self.node_labels())?;
-        preemption::victims(pod, &others, self.capacity()).ok_or(refusal)
+        admission::admit(pod, others.iter().map(Arc::as_ref), endless, &self.node_labels())
     }
 
     /// Ends pods with their own grace periods. The future waits for their containers, which needs no API server.

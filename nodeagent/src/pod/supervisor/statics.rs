@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::Pod;
 use super::{DesiredPod, Supervisor};
 use crate::events::EventType;
 use crate::model::failure::PodFailureReason;
-use crate::model::spec;
+use crate::model::{resources, spec};
 use crate::node::labels::NodeLabels;
 use crate::node::object;
 use crate::statics::mirror::{MirrorPod, MirrorView, StaticPod};
@@ -38,7 +38,15 @@ impl Supervisor {
         self.sync_mirrors();
     }
 
-    fn start_static(&mut self, uid: String, pod: Arc<Pod>) {
+    fn start_static(&mut self, uid: String, mut pod: Arc<Pod>) {
+        // The API server decides the class of other pods. With this gate, the containers of both kinds decide it.
+        if self.context.gates().ignores_empty_pod_resources
+            && !resources::has_pod_level(&pod)
+            && let Some(spec) = &mut Arc::make_mut(&mut pod).spec
+        {
+            spec.resources = None;
+        }
+
         let (refused, victims) = match self.admit(&pod) {
             Ok(victims) => (None, victims),
             // A static pod also starts if no preemption can make room.

@@ -1,0 +1,234 @@
+//! Gives each pod with a user namespace its own ids of the node: from the ranges of the user `kubelet` in /etc/subuid, or
+//! else from all ids above the node's own.
+//!
+//! The ids of a pod never change, because files of its volumes may belong to them. A change of the ranges therefore
+//! concerns only new pods.
+//!
+//! Upstream: `pkg/kubelet/userns`.
+
+use std::io;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
+
+use json_tree::{Value, json};
+
+use crate::container::security::IDS_PER_POD;
+
+/// The file with the ids of a pod, in its directory. Name and content are upstream's, so that a node can be taken over.
+const FILE: &str = "userns";
+/// The owner of the ranges, as upstream.
+const USER: &str = "kubelet";
+const POD_IDS: u64 = IDS_PER_POD as u64;
+/// The ids below belong to the users of the node, and the kernel refuses the highest one.
+const USABLE: Range<u64> = POD_IDS..u32::MAX as u64;
+/// Only one pod at a time gets ids, so that two pods never get the same.
+static ASSIGNING: Mutex<()> = Mutex::new(());
+
+/// The reason why a pod gets no ids.
+#[derive(Debug, thiserror::Error)]
+pub enum UserIdError {
+    // The cause is part of the text, because the whole text becomes an event.
+    #[error("cannot use {path}: {error}")]
+    Io { path: PathBuf, error: io::Error },
+    #[error(
+        "{path} has the entry {entry:?}; it must be {USER}:FIRST:COUNT, with both numbers at least {POD_IDS} and a sum \
+         below 2^32"
+    )]
+    Entry { path: PathBuf, entry: String },
+    #[error("/etc/subuid and /etc/subgid have different ranges for {USER}; make them equal")]
+    Mismatch,
+    #[error("all user ids are in use; each pod needs {POD_IDS} from the ranges of {USER} in /etc/subuid")]
+    Exhausted,
+}
+
+/// Returns the first of the ids that a pod's user namespace uses. `pods` contains the directories of all pods.
+pub fn assign(etc: &Path, pods: &Path, uid: &str) -> Result<u32, UserIdError> {
+    let _one = ASSIGNING.lock().unwrap_or_else(PoisonError::into_inner);
+
+    if let Some((first, _)) = assigned(&pods.join(uid)) {
+        return Ok(first);
+    }
+
+    let others = std::fs::read_dir(pods).map_err(failed(pods))?.flatten();
+
+    let used: Vec<Range<u64>> = others
+        .filter_map(|entry| assigned(&entry.path()))
+        .map(|(first, length)| u64::from(first)..u64::from(first).saturating_add(length))
+        .collect();
+
+    let first = first_free(&ranges(etc)?, &used).ok_or(UserIdError::Exhausted)?;
+    let mapping = json!([{ "hostId": first, "containerId": 0, "length": IDS_PER_POD }]);
+    let text = json!({ "uidMappings": mapping, "gidMappings": mapping }).to_string();
+    let file = pods.join(uid).join(FILE);
+
+    durable::write(&file, durable::PUBLIC, text).map_err(failed(&file))?;
+
+    Ok(first)
+}
+
+/// The first id of a pod, and the number of its ids.
+fn assigned(pod_dir: &Path) -> Option<(u32, u64)> {
+    let text = std::fs::read_to_string(pod_dir.join(FILE)).ok()?;
+    let known: Value = serde_json::from_str(&text).ok()?;
+    let mapping = &known["uidMappings"][0];
+    let first = u32::try_from(mapping["hostId"].as_u64()?).ok()?;
+
+    Some((first, mapping["length"].as_u64().unwrap_or(POD_IDS)))
+}
+
+/// Pods from before a change of the ranges may have any part of a block.
+fn first_free(ranges: &[Range<u64>], used: &[Range<u64>]) -> Option<u32> {
+    let blocks = |range: &Range<u64>| (range.start..=range.end - POD_IDS).step_by(IDS_PER_POD as usize);
+    let is_free = |first: &u64| {
+        used.iter()
+            .all(|ids| ids.end <= *first || first + POD_IDS <= ids.start)
+    };
+
+    u32::try_from(ranges.iter().flat_map(blocks).find(is_free)?).ok()
+}
+
+/// The ids that pods may get. A pod has the same numbers for users and groups.
+fn ranges(etc: &Path) -> Result<Vec<Range<u64>>, UserIdError> {
+    let accounts = read(&etc.join("passwd"))?;
+
+    // An entry may name its owner by number.
+    let number = accounts
+        .lines()
+        .find_map(|line| line.strip_prefix(USER)?.strip_prefix(':')?.split(':').nth(1));
+
+    let users = entries(&etc.join("subuid"), number)?;
+
+    if users != entries(&etc.join("subgid"), number)? {
+        return Err(UserIdError::Mismatch);
+    }
+
+    Ok(if users.is_empty() { vec![USABLE] } else { users })
+}
+
+fn entries(path: &Path, user_number: Option<&str>) -> Result<Vec<Range<u64>>, UserIdError> {
+    let mut ranges = Vec::new();
+
+    for entry in read(path)?.lines().map(str::trim) {
+        let (owner, numbers) = entry.split_once(':').unwrap_or((entry, ""));
+
+        if owner == USER || Some(owner) == user_number {
+            ranges.push(usable_range(numbers).ok_or_else(|| UserIdError::Entry {
+                path: path.to_owned(),
+                entry: entry.to_owned(),
+            })?);
+        }
+    }
+
+    ranges.sort_by_key(|range| range.start);
+    Ok(ranges)
+}
+
+/// Parses `FIRST:COUNT`.
+fn usable_range(numbers: &str) -> Option<Range<u64>> {
+    let (first, count) = numbers.split_once(':')?;
+    let first: u64 = first.parse().ok()?;
+    let end = first.checked_add(count.parse().ok()?)?;
+    let usable = first..end.min(USABLE.end);
+
+    let is_valid = first >= USABLE.start && end <= 1 << 32 && usable.end.checked_sub(first)? >= POD_IDS;
+    is_valid.then_some(usable)
+}
+
+/// A missing file has no entries.
+fn read(path: &Path) -> Result<String, UserIdError> {
+    match std::fs::read(path) {
+        Ok(bytes) => Ok(String::from_utf8_lossy(&bytes).into_owned()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(String::new()),
+        Err(error) => Err(failed(path)(error)),
+    }
+}
+
+fn failed(path: &Path) -> impl FnOnce(io::Error) -> UserIdError {
+    move |error| UserIdError::Io {
+        path: path.to_owned(),
+        error,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// One folder stands for both /etc and the folder of the pods.
+    struct Host(tempfile::TempDir);
+
+    impl Host {
+        fn new() -> Host {
+            Host(tempfile::tempdir().expect("a temporary directory"))
+        }
+
+        fn write(&self, files: &[&str], text: &str) {
+            for file in files {
+                std::fs::write(self.0.path().join(file), text).expect("written");
+            }
+        }
+
+        fn ids(&self, uid: &str) -> Result<u32, UserIdError> {
+            std::fs::create_dir_all(self.0.path().join(uid)).expect("created");
+            assign(self.0.path(), self.0.path(), uid)
+        }
+    }
+
+    #[test]
+    fn every_pod_has_ids_of_its_own_that_never_change() {
+        let host = Host::new();
+        let ids = |uid: &str| host.ids(uid).expect("ids");
+        assert_eq!([ids("a"), ids("b"), ids("a")], [65_536, 131_072, 65_536]);
+
+        std::fs::remove_dir_all(host.0.path().join("a")).expect("removed");
+        assert_eq!(ids("c"), 65_536, "the ids of a deleted pod are free");
+
+        let without_directory = assign(host.0.path(), host.0.path(), "a");
+        assert!(matches!(without_directory, Err(UserIdError::Io { .. })));
+    }
+
+    #[test]
+    fn new_pods_get_ids_from_subuid_and_older_pods_keep_theirs() {
+        let host = Host::new();
+        let ids = |uid: &str| host.ids(uid).expect("ids");
+        host.write(&["subuid", "subgid"], "alice:100000:65536\n");
+        assert_eq!(ids("old"), 65_536);
+
+        // The old pod has a part of the first block.
+        host.write(&["passwd"], "kubelet:x:990:990::/:/bin/false\n");
+        host.write(
+            &["subuid", "subgid"],
+            "kubelet:100000:131072\n990:1048576:70000\n",
+        );
+        assert_eq!([ids("a"), ids("b"), ids("old")], [165_536, 1_048_576, 65_536]);
+        assert!(matches!(host.ids("c"), Err(UserIdError::Exhausted)));
+
+        host.write(&["subgid"], "");
+        assert!(matches!(host.ids("c"), Err(UserIdError::Mismatch)));
+        assert_eq!(ids("a"), 165_536);
+    }
+
+    #[test]
+    fn a_wrong_entry_gives_no_ids() {
+        let host = Host::new();
+
+        for numbers in [
+            ":0:131072",
+            ":65535:65536",
+            ":65536:65535",
+            ":65536:4294967296",
+            ":x:1",
+            "",
+        ] {
+            host.write(&["subuid", "subgid"], &format!("kubelet{numbers}"));
+            assert!(
+                matches!(host.ids("a"), Err(UserIdError::Entry { .. })),
+                "{numbers}"
+            );
+        }
+
+        host.write(&["subuid", "subgid"], "kubelet:65536:4294901760");
+        assert_eq!(host.ids("a").expect("ids"), 65_536);
+    }
+}
