@@ -3,12 +3,16 @@
 //!
 //! Upstream: `pkg/kubeapiserver/options`, `k8s.io/apiserver/pkg/apis/apiserver/load`.
 
+mod admission_manifests;
+
 use crate::resources::settings::{PodSecuritySettings, read_required_quotas};
 use access::AuthorizerSettings;
 use access::authn::TokenFile;
 use access::authn::configuration::{AuthenticationConfiguration, ConfigurationError};
 use access::text_file::{self, TextFileError};
 use access::tokens::DEFAULT_ISSUER;
+pub use admission_manifests::AdmissionManifests;
+pub(crate) use admission_manifests::ManifestFolder;
 use schema::Tree;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -20,6 +24,14 @@ pub enum ConfigFileError {
     /// Reading the file failed, or it does not contain text.
     #[error(transparent)]
     Text(#[from] TextFileError),
+    /// Listing a folder failed.
+    #[error("cannot read the folder {}", path.display())]
+    Folder {
+        /// The folder.
+        path: PathBuf,
+        /// The cause.
+        source: std::io::Error,
+    },
     /// The content has the wrong format.
     #[error("invalid file {}: {why}", path.display())]
     Content {
@@ -71,6 +83,8 @@ pub fn read_authorizers(path: &Path) -> Result<AuthorizerSettings, ConfigFileErr
 pub struct AdmissionFile {
     /// Settings of the cluster by name: `pod-security` and `required-quotas`.
     pub settings: BTreeMap<String, String>,
+    /// The webhooks and admission policies in the folders that it names.
+    pub manifests: AdmissionManifests,
     /// The kubeconfig with the credentials for mutating webhooks.
     pub(crate) mutating: Option<PathBuf>,
     /// The same for validating webhooks.
@@ -117,7 +131,13 @@ pub fn read_admission(path: &Path) -> Result<AdmissionFile, ConfigFileError> {
             None => plugin["configuration"].clone(),
         };
 
-        errors.extend(file.add(name, configuration, path).err());
+        let folder = configuration["staticManifestsDir"].as_str().map(PathBuf::from);
+
+        match (file.add(name, configuration, path), folder) {
+            (Err(why), _) => errors.push(why),
+            (Ok(()), Some(folder)) if !folder.as_os_str().is_empty() => file.manifests.add(name, &folder)?,
+            (Ok(()), _) => {}
+        }
     }
 
     if errors.is_empty() && plugins.is_empty() {
@@ -135,17 +155,21 @@ impl AdmissionFile {
     /// Adds the configuration of a plugin. Its paths are relative to the file at `path`.
     fn add(&mut self, plugin: &str, mut tree: Tree, path: &Path) -> Result<(), String> {
         let kubeconfig = || -> Result<Option<PathBuf>, String> {
-            values::keys::check(&tree, "apiVersion kind kubeConfigFile")
+            values::keys::check(&tree, "apiVersion kind kubeConfigFile staticManifestsDir")
                 .map_err(|error| error.to_string())?;
 
-            let name = tree["kubeConfigFile"]
-                .as_str()
-                .filter(|_| tree["kind"] == "WebhookAdmissionConfiguration");
+            let values = [&tree["kubeConfigFile"], &tree["staticManifestsDir"]];
 
-            let name = name.ok_or_else(|| {
-                format!("{plugin} needs a WebhookAdmissionConfiguration with kubeConfigFile")
-            })?;
+            let has_paths = values.iter().any(|value| value.is_string())
+                && values.iter().all(|value| value.is_string() || value.is_null());
 
+            if tree["kind"] != "WebhookAdmissionConfiguration" || !has_paths {
+                return Err(format!(
+                    "{plugin} needs a WebhookAdmissionConfiguration with kubeConfigFile or staticManifestsDir"
+                ));
+            }
+
+            let name = kinds::tree::str_at(&tree, "kubeConfigFile");
             Ok((!name.is_empty()).then(|| path.with_file_name("").join(name)))
         };
 
@@ -154,6 +178,9 @@ impl AdmissionFile {
             "ResourceQuota" => read_required_quotas(&tree).map(|_| "required-quotas")?,
             "MutatingAdmissionWebhook" => return kubeconfig().map(|found| self.mutating = found),
             "ValidatingAdmissionWebhook" => return kubeconfig().map(|found| self.validating = found),
+            "MutatingAdmissionPolicy" | "ValidatingAdmissionPolicy" => {
+                return check_policy_plugin(plugin, &tree);
+            }
             _ => return Err(format!("the plugin {plugin:?} cannot be configured")),
         };
 
@@ -163,6 +190,18 @@ impl AdmissionFile {
 
         self.settings.insert(setting.to_owned(), tree.to_string());
         Ok(())
+    }
+}
+
+/// Checks the configuration of a plugin for admission policies.
+fn check_policy_plugin(plugin: &str, tree: &Tree) -> Result<(), String> {
+    values::keys::check(tree, "apiVersion kind staticManifestsDir").map_err(|error| error.to_string())?;
+    let kind = format!("{plugin}Configuration");
+
+    if tree["kind"] == kind.as_str() && tree["staticManifestsDir"].is_string() {
+        Ok(())
+    } else {
+        Err(format!("{plugin} needs a {kind} with staticManifestsDir"))
     }
 }
 

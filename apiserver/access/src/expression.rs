@@ -25,7 +25,11 @@ impl CompiledExpressions {
     /// Compiles and keeps an expression. The error says what is wrong with it.
     pub(crate) fn add(&mut self, kind: ExpressionKind, source: &str) -> Result<(), String> {
         let environment = CelEnvironment::new().with(kind.variable(), kind.declared());
-        let program = environment.compile(source).map_err(|error| error.to_string())?;
+
+        // A file is read before the settings of the cluster are known, so it cannot use the preview.
+        let program = cel_k8s::CelRelease::Served
+            .apply(|| environment.compile(source))
+            .map_err(|error| error.to_string())?;
 
         if kind != ExpressionKind::ClaimMapping
             && !matches!(program.result_type(), CelType::Bool | CelType::Dyn)

@@ -6,10 +6,11 @@ use std::collections::HashMap;
 
 use values::compilation;
 
-use crate::ast::{Comprehension, Expr, ExprKind, Literal, RESULT, operators};
+use crate::ast::{Comprehension, Expr, ExprKind, FieldInit, Literal, RESULT, operators};
 use crate::environment::CelEnvironment;
 use crate::functions::{self, FunctionDecl, Overload};
 use crate::issues::CompileIssues;
+use crate::messages::{NULL_VALUE, ProtobufMessage};
 use crate::parser::ParsedExpr;
 use crate::types::CelType;
 
@@ -205,8 +206,15 @@ impl TypeChecker<'_> {
     }
 
     fn check_select(&mut self, expr: &mut Expr) -> CelType {
+        let qualified = expr.qualified_name();
+
+        if qualified.as_deref() == Some(NULL_VALUE) {
+            expr.kind = ExprKind::Literal(Literal::Int(0));
+            return CelType::Int;
+        }
+
         // A name with dots can be a variable.
-        if let Some(name) = expr.qualified_name()
+        if let Some(name) = qualified
             && let Some(of) = self.find(&name)
         {
             expr.kind = ExprKind::Name(name);
@@ -412,6 +420,17 @@ impl TypeChecker<'_> {
             return CelType::Error;
         };
 
+        if let Some(message) = ProtobufMessage::find(name) {
+            for field in fields {
+                match message.field_type(&field.name) {
+                    Some(expected) => self.check_initializer(field, Some(expected)),
+                    None => self.report(field.id, format!("undefined field '{}'", field.name)),
+                }
+            }
+
+            return message.result_type();
+        }
+
         let Some(found) = self.find(name) else {
             let message = format!("undeclared reference to '{name}' (in container '')");
             self.report(id, message);
@@ -434,29 +453,34 @@ impl TypeChecker<'_> {
         };
 
         for field in fields {
-            self.check(&mut field.value);
-            let value = self.element_type(&field.value, field.optional);
             let expected = open_field(open, &field.name);
-
-            if !expected
-                .as_ref()
-                .is_some_and(|expected| self.unifier.is_assignable(expected, &value))
-            {
-                let expected = expected
-                    .map(|expected| expected.label().to_string())
-                    .unwrap_or_default();
-
-                let message = format!(
-                    "expected type of field '{}' is '{expected}' but provided type is '{}'",
-                    field.name,
-                    value.label()
-                );
-
-                self.report(field.id, message);
-            }
+            self.check_initializer(field, expected);
         }
 
         of
+    }
+
+    /// Checks the value of a field of a constructed object. Without an expected type, every value is wrong.
+    fn check_initializer(&mut self, field: &mut FieldInit, expected: Option<CelType>) {
+        self.check(&mut field.value);
+        let value = self.element_type(&field.value, field.optional);
+
+        if !expected
+            .as_ref()
+            .is_some_and(|expected| self.unifier.is_assignable(expected, &value))
+        {
+            let expected = expected
+                .map(|expected| expected.label().to_string())
+                .unwrap_or_default();
+
+            let message = format!(
+                "expected type of field '{}' is '{expected}' but provided type is '{}'",
+                field.name,
+                value.label()
+            );
+
+            self.report(field.id, message);
+        }
     }
 
     fn check_fold(&mut self, fold: &mut Comprehension) -> CelType {

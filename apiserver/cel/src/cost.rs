@@ -70,7 +70,9 @@ impl CallCost {
             ("sets.equivalent", _) => Self::Sets(2.0),
             ("check", _) => Self::Fixed(AUTHORIZATION),
             ("fieldSelector" | "labelSelector", _) => Self::Selector,
-            ("isSorted" | "sum" | "max" | "min" | "indexOf" | "lastIndexOf", _) => Self::Traversal,
+            ("isSorted" | "sum" | "max" | "min" | "indexOf" | "lastIndexOf" | "includes", _) => {
+                Self::Traversal
+            }
             ("ip", "cidr_ip") => Self::Fixed(1),
             (
                 "url"

@@ -11,6 +11,7 @@ use crate::cost::{self, CallCost};
 use crate::error::EvalError;
 use crate::library;
 use crate::memory::{ITEMS_MAX, MemoryCounter};
+use crate::messages::ProtobufMessage;
 use crate::plan::{CallNode, EvalPlan, LoopNode, PlanNode, SelectNode, fits, is_of_choice, no_overload};
 use crate::reading::{self, ReadCounter};
 use crate::value::{CelMapKey, CelValue, ListValue, MapValue, StructValue};
@@ -442,14 +443,19 @@ impl<'p, 'a> Interpreter<'p, 'a> {
 
         self.charge(cost::STRUCT)?;
 
-        let object = || {
-            Ok(CelValue::Struct(Arc::new(StructValue {
-                name: name.clone(),
-                fields: values,
-            })))
+        if let Some(failure) = failure {
+            return Err(failure);
+        }
+
+        let object = StructValue {
+            name: name.clone(),
+            fields: values,
         };
 
-        failure.map_or_else(object, Err)
+        match ProtobufMessage::find(name) {
+            Some(message) => message.construct(object),
+            None => Ok(CelValue::Struct(Arc::new(object))),
+        }
     }
 
     fn repeat(&mut self, body: &'p LoopNode) -> EvalResult<'a> {

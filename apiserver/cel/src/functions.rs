@@ -5,6 +5,7 @@
 use std::collections::HashMap;
 use std::sync::LazyLock;
 
+use crate::release::CelRelease;
 use crate::types::CelType;
 
 /// A function with all its overloads.
@@ -28,6 +29,8 @@ pub(crate) struct Overload {
 
 /// The function that only mutating policies have.
 const OF_MUTATIONS: &str = "jsonpatch.escapeKey";
+/// The function that only the next release has.
+const OF_PREVIEW: &str = "includes";
 
 static FUNCTIONS: LazyLock<HashMap<&'static str, FunctionDecl>> =
     LazyLock::new(|| read(include_str!("functions.tsv")));
@@ -37,6 +40,7 @@ pub(crate) fn find(name: &str, mutation: bool) -> Option<&'static FunctionDecl> 
     FUNCTIONS
         .get(name)
         .filter(|function| mutation || function.name != OF_MUTATIONS)
+        .filter(|function| function.name != OF_PREVIEW || !CelRelease::Served.is_applied())
 }
 
 fn read(table: &'static str) -> HashMap<&'static str, FunctionDecl> {

@@ -46,6 +46,7 @@ pub(crate) fn native(function: &str) -> NativeFunction {
         "validate" => |_, arguments| formats::validate(arguments),
         "isGreaterThan" | "isLessThan" | "compareTo" => quantities::compare,
         "sets.contains" | "sets.equivalent" | "sets.intersects" => lists::sets,
+        "includes" => |_, arguments| lists::includes(arguments),
         "indexOf" | "lastIndexOf" => |function, arguments| match arguments.first() {
             Some(CelValue::List(_)) => lists::call(function, arguments),
             _ => strings::call(function, arguments),

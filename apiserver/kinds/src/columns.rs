@@ -74,19 +74,19 @@ impl TableColumn {
 
     /// The column of ages.
     pub(crate) const AGE: TableColumn = TableColumn::text("Age", "Time since the object was created.");
-}
 
-/// Columns of a kind that does not define any.
-pub(crate) const PLAIN: &[TableColumn] = &[
-    TableColumn::NAME,
-    TableColumn {
+    /// The column of creation times.
+    pub(crate) const CREATED: TableColumn = TableColumn {
         name: "Created At",
         r#type: "date",
         format: "",
         description: "When the object was created.",
         priority: 0,
-    },
-];
+    };
+}
+
+/// Columns of a kind that does not define any.
+pub(crate) const PLAIN: &[TableColumn] = &[TableColumn::NAME, TableColumn::CREATED];
 
 /// Cells for [`PLAIN`].
 pub(crate) fn plain_row(obj: &Value) -> Vec<Value> {

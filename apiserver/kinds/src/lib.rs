@@ -23,6 +23,7 @@ mod members;
 pub mod meta;
 pub mod names;
 pub mod network;
+pub mod preview;
 pub(crate) mod quantity;
 pub mod resource;
 pub mod selector;

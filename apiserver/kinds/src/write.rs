@@ -12,7 +12,7 @@ use crate::field::FieldErrors;
 use crate::meta::ObjectMeta;
 use crate::names::path_segment_rule;
 use crate::tree::{carry_over, remove, set, str_at};
-use crate::{FeatureGates, Strategy, Subresource, meta};
+use crate::{FeatureGates, Strategy, Subresource, autoscaling, meta};
 
 /// Sets the object's namespace to that of the request's URL (`""` for none), or returns the error text when
 /// the object names a different one.
@@ -46,6 +46,7 @@ pub fn prepare_create(strategy: &dyn Strategy, gates: FeatureGates, obj: &mut Va
 
     gates.apply(strategy.resource(), obj, None);
     strategy.prepare_create(obj);
+    autoscaling::generation::start(strategy, gates, obj);
 }
 
 /// Validates a new object. The rules for the names of all kinds are checked only when the strategy finds no
@@ -82,6 +83,7 @@ pub fn prepare_update(
     carry_over(new, old, "metadata.generation");
     gates.apply(strategy.resource(), new, Some(old));
     strategy.prepare_update(sub, new, old);
+    autoscaling::generation::count(strategy, gates, new, old);
 
     let has = ObjectMeta::of(&new["metadata"]);
     let had = ObjectMeta::of(&old["metadata"]);

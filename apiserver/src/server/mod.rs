@@ -112,10 +112,12 @@ impl ApiServer {
     /// A server with an injected clock and randomness.
     pub fn with_env(config: ApiServerConfig, store: Store, env: Env) -> Self {
         let mut state = ApiServerState::new(config, store, env, chain::boxed);
-        state.reviewers.push(Arc::new(AdmissionPolicies::default()));
+        let manifests = &state.config.admission_manifests;
+        state.reviewers.push(Arc::new(AdmissionPolicies::new(manifests)));
 
         state.reviewers.push(Arc::new(AdmissionWebhooks::new(
             &state.config.webhook_credentials,
+            manifests,
         )));
 
         Self {

@@ -1,5 +1,6 @@
 //! The configuration of an API server, and the callbacks of the program that embeds it.
 
+use crate::config_files::AdmissionManifests;
 use crate::filters::audit::Auditor;
 use crate::filters::authentication::{ExternalAuthenticators, RequestHeaderConfig};
 use crate::filters::authorization::AuthorizationWebhooks;
@@ -74,6 +75,8 @@ pub struct ApiServerConfig {
     pub authorization_webhooks: Arc<AuthorizationWebhooks>,
     /// What the server presents to admission webhooks.
     pub webhook_credentials: WebhookCredentials,
+    /// The webhooks and admission policies in files.
+    pub admission_manifests: AdmissionManifests,
     /// What the flags of a server for tests switch on and off.
     pub server_options: ServerOptions,
     /// Objects that are created at the first start besides those of every cluster.
@@ -154,6 +157,7 @@ impl ApiServerConfig {
             authorizers: access::AuthorizationMode::DEFAULT.to_vec(),
             authorization_webhooks: Arc::default(),
             webhook_credentials: WebhookCredentials::default(),
+            admission_manifests: AdmissionManifests::default(),
             server_options: ServerOptions::default(),
             bootstrap_objects: Vec::new(),
             resource_metrics: false,

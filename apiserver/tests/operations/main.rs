@@ -1,7 +1,9 @@
 //! What this server offers beyond upstream's API: transactions, gates that change at run time, the history, the memory limit and traces.
 
 mod abandoned;
+mod admission_manifests;
 mod advisories;
+mod conformance;
 mod gates;
 mod growth;
 mod heads;
@@ -17,6 +19,7 @@ mod nodes;
 mod outside;
 mod pod_certificates;
 mod preconditions;
+mod preview;
 mod readers;
 mod sessions;
 mod settings;

@@ -16,7 +16,7 @@ const REQUESTS: &str = "/apis/certificates.k8s.io/v1/namespaces/default/podcerti
 const BUNDLES: &str = "/apis/certificates.k8s.io/v1/clustertrustbundles";
 const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";
 
-async fn with_preview() -> (ApiServer, LoopbackClient) {
+pub(super) async fn with_preview() -> (ApiServer, LoopbackClient) {
     let (api, admin) = server().await;
     must(&admin, 404, "GET", BUNDLES, NONE).await;
     let settings = json!({"metadata": {"name": "kontiki-settings"}, "data": {"preview": "1.37"}});
@@ -107,7 +107,7 @@ async fn request_of(admin: &LoopbackClient, name: &str, key: &KeyPair) -> Value 
 }
 
 /// The status with a certificate. The times are minutes from now.
-fn issued(key: &KeyPair, [start, refresh, end]: [i64; 3]) -> Value {
+pub(super) fn issued(key: &KeyPair, [start, refresh, end]: [i64; 3]) -> Value {
     let now = Timestamp::now().as_second();
 
     let date = |minutes: i64| {

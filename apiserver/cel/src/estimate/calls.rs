@@ -43,7 +43,7 @@ pub(super) fn estimate(
                     .saturating_add(requirements),
             )
         }),
-        "isSorted" | "sum" | "max" | "min" | "indexOf" | "lastIndexOf" => {
+        "isSorted" | "sum" | "max" | "min" | "indexOf" | "lastIndexOf" | "includes" => {
             let target = target?;
 
             Some(CallEstimate::of(match element(target, sizes) {
@@ -56,6 +56,8 @@ pub(super) fn estimate(
 
                     of(target).max.saturating_mul(compared)
                 }
+                // A value of any type can be a list.
+                None if function == "includes" => of(target).max,
                 None => of(target).cost(CHARACTER),
             }))
         }

@@ -158,6 +158,15 @@ pub(crate) fn sum<'a>(arguments: &[CelValue<'a>], overload: &str) -> Result<CelV
         .try_fold(zero, |sum, item| operators::add("_+_", &[sum, item?]))
 }
 
+/// Whether a list has an element, or another value is equal to it.
+pub(crate) fn includes<'a>(arguments: &[CelValue<'a>]) -> Result<CelValue<'a>, EvalError> {
+    match arguments {
+        [CelValue::List(list), item] => Ok(CelValue::Bool(position(list, item, 0..list.len())? >= 0)),
+        [value, item] => Ok(CelValue::Bool(value.equals(item) == Ok(true))),
+        _ => Err(EvalError::NO_OVERLOAD),
+    }
+}
+
 fn position(
     list: &ListValue<'_>,
     wanted: &CelValue<'_>,

@@ -11,9 +11,12 @@ use std::sync::Arc;
 use json_tree::Value as Tree;
 
 use super::CelType;
+use crate::release::CelRelease;
 
 /// Largest request that upstream's cost estimation assumes, in bytes.
 pub(crate) const REQUEST_BYTES_MAX: u64 = 3 * 1024 * 1024;
+/// The longest name of an object.
+const NAME_LENGTH_MAX: u64 = 253;
 
 /// The type description of a JSON value.
 #[derive(Debug)]
@@ -294,7 +297,7 @@ fn read_object(schema: &Tree, is_resource: bool, name: &str) -> Option<DeclType>
         }
     };
 
-    let resource = (is_resource && !describes_resource(schema)).then(resource_properties);
+    let resource = (is_resource && !describes_resource(schema)).then(|| resource_properties(schema));
     let always = resource.iter().flat_map(|tree| tree.as_object()).flatten();
     let declared = schema["properties"].as_object().into_iter().flatten();
 
@@ -321,9 +324,22 @@ fn read_object(schema: &Tree, is_resource: bool, name: &str) -> Option<DeclType>
     ))
 }
 
-fn resource_properties() -> Tree {
+/// The fields that every resource has. The next release limits the names, and a schema can lower these limits.
+fn resource_properties(schema: &Tree) -> Tree {
     let text = json_tree::json!({"type": "string"});
-    let metadata = json_tree::json!({"type": "object", "properties": {"name": text, "generateName": text}});
+    let mut names = json_tree::json!({"name": text, "generateName": text});
+
+    if CelRelease::Preview.is_applied() {
+        let declared = &schema["properties"]["metadata"]["properties"];
+
+        // A generated name is longer than its prefix.
+        for (key, length_max) in [("name", NAME_LENGTH_MAX), ("generateName", NAME_LENGTH_MAX - 1)] {
+            let length = limit(&declared[key], "maxLength").map_or(length_max, |own| own.min(length_max));
+            names[key]["maxLength"] = length.into();
+        }
+    }
+
+    let metadata = json_tree::json!({"type": "object", "properties": names});
     json_tree::json!({"apiVersion": text, "kind": text, "metadata": metadata})
 }
 

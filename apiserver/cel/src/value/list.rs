@@ -1,6 +1,6 @@
 //! Lists: parts of JSON values, or created by an expression.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use json_tree::Value as Tree;
@@ -8,6 +8,7 @@ use json_tree::Value as Tree;
 use super::CelValue;
 use crate::error::EvalError;
 use crate::reading;
+use crate::release::CelRelease;
 use crate::types::schema::{DeclType, ListSemantics};
 
 /// A list.
@@ -171,16 +172,21 @@ impl<'a> ListValue<'a> {
             items.insert(self.identity(&item)?, item);
         }
 
+        let mut found = HashSet::new();
+
         for other in other.iter() {
             let other = other?;
 
-            match items.get(&self.identity(&other)?) {
-                Some(item) if *self.kind == ListSemantics::Set || item.equals(&other)? => {}
+            match items.get_key_value(&self.identity(&other)?) {
+                Some((key, item)) if *self.kind == ListSemantics::Set || item.equals(&other)? => {
+                    found.insert(key);
+                }
                 _ => return Ok(false),
             }
         }
 
-        Ok(true)
+        // Up to 1.36, a list that repeats one element is equal to every set of its length that has this element.
+        Ok(found.len() == items.len() || !CelRelease::Preview.is_applied())
     }
 
     fn identity(&self, value: &CelValue<'_>) -> Result<String, EvalError> {

@@ -34,8 +34,12 @@ impl TimestampValue {
     }
 
     pub(crate) fn from_second(second: i64) -> Result<Self, EvalError> {
+        Self::from_nanosecond(i128::from(second) * NANOSECONDS)
+    }
+
+    pub(crate) fn from_nanosecond(nanosecond: i128) -> Result<Self, EvalError> {
         Self {
-            nanosecond: i128::from(second) * NANOSECONDS,
+            nanosecond,
             offset: Offset::UTC,
         }
         .checked()

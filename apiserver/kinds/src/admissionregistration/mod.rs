@@ -14,6 +14,9 @@ mod rule;
 mod validating_policy;
 mod webhook;
 
+pub use policy::RESERVED_SUFFIX;
+pub(crate) use policy::reserved_name_error;
+
 use crate::Strategy;
 
 pub(crate) fn strategies() -> Vec<&'static dyn Strategy> {

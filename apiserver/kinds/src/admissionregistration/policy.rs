@@ -4,13 +4,13 @@ use cel_k8s::{CelEnvironment, CelType};
 use json_tree::{Value, json};
 
 use super::{expression, match_conditions, match_resources, params};
-use crate::field::{self, FieldErrors, FieldPath};
+use crate::field::{self, FieldError, FieldErrors, FieldPath};
 use crate::meta;
 use crate::names::subdomain_rule;
 use crate::tree::{at, list_at, same_at, set, set_default, str_at};
 
-/// The end of names that upstream reserves for policies in files of the server.
-const RESERVED_SUFFIX: &str = ".static.k8s.io";
+/// The end of the names of webhooks and policies in files of the server.
+pub const RESERVED_SUFFIX: &str = ".static.k8s.io";
 
 /// Names that CEL does not accept as identifiers.
 const RESERVED_WORDS: [&str; 21] = [
@@ -42,17 +42,28 @@ pub(super) fn default(obj: &mut Value) {
     match_resources::default(obj, "spec.matchConstraints");
 }
 
-/// Warns of a name that later versions of Kubernetes refuse.
+/// Warns of a name that the next release refuses.
 pub(super) fn warn_of_name(obj: &Value) -> Vec<String> {
-    if !str_at(obj, "metadata.name").ends_with(RESERVED_SUFFIX) {
-        return Vec::new();
+    match reserved_name_error(obj) {
+        Some(error) => vec![format!("{}: {}", error.field, error.detail)],
+        None => Vec::new(),
+    }
+}
+
+/// The error for a name that only an object in a file may have.
+pub(crate) fn reserved_name_error(obj: &Value) -> Option<FieldError> {
+    let name = str_at(obj, "metadata.name");
+
+    if !name.ends_with(RESERVED_SUFFIX) {
+        return None;
     }
 
-    let suffix = field::quote(RESERVED_SUFFIX);
+    let text = format!(
+        "names ending with {} are reserved for static manifest-based configurations and cannot be managed via the API",
+        field::quote(RESERVED_SUFFIX)
+    );
 
-    vec![format!(
-        "metadata.name: names ending with {suffix} are reserved for static manifest-based configurations and cannot be managed via the API"
-    )]
+    Some(field::invalid(&FieldPath::new("metadata.name"), name, text))
 }
 
 /// Validates everything up to the match conditions.

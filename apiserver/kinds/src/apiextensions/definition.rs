@@ -2,15 +2,32 @@
 //!
 //! Upstream: `k8s.io/apiextensions-apiserver/pkg/registry/customresourcedefinition`.
 
+use std::collections::BTreeSet;
+
 use json_tree::{Value, json};
 
 use super::validate;
-use crate::field::FieldErrors;
+use crate::columns::{self, TableColumn};
+use crate::field::{self, FieldErrors};
 use crate::meta;
 use crate::tree::{at, bool_at, carry_over, list_at, remove, set, set_default, str_at, strings_at};
 use crate::{ResourceDescriptor, Strategy, Subresource};
 
-pub(super) struct CrdStrategy;
+const PREVIEW_COLUMNS: &[TableColumn] = &[
+    TableColumn::NAME,
+    TableColumn::text("Scope", "Whether the objects are in namespaces."),
+    TableColumn::text("Versions", "Versions that are served."),
+    TableColumn::CREATED,
+    TableColumn::text("Group", "API group of the resource.").wide(),
+    TableColumn::text("Kind", "Kind of the objects.").wide(),
+    TableColumn::text("ShortNames", "Short names of the resource.").wide(),
+    TableColumn::boolean("Established", "Whether the resource is served.").wide(),
+];
+
+pub(super) struct CrdStrategy {
+    /// Whether it has the columns and the warnings of the next release.
+    pub(super) is_preview: bool,
+}
 
 impl Strategy for CrdStrategy {
     fn resource(&self) -> &'static ResourceDescriptor {
@@ -74,9 +91,97 @@ impl Strategy for CrdStrategy {
         }
     }
 
+    fn warnings(&self, new: &Value, old: Option<&Value>) -> Vec<String> {
+        if !self.is_preview {
+            return Vec::new();
+        }
+
+        let known = old.map(compound_set_items).unwrap_or_default();
+
+        let warning = |ty: &&str| {
+            format!(
+                "x-kubernetes-list-type: set for items of type {} is not supported by server-side apply or CEL validation rules",
+                field::quote(ty)
+            )
+        };
+
+        compound_set_items(new).difference(&known).map(warning).collect()
+    }
+
+    fn columns(&self) -> &'static [TableColumn] {
+        if self.is_preview {
+            PREVIEW_COLUMNS
+        } else {
+            columns::PLAIN
+        }
+    }
+
+    fn row(&self, obj: &Value, _now: jiff::Timestamp) -> Vec<Value> {
+        if !self.is_preview {
+            return columns::plain_row(obj);
+        }
+
+        let is_established = list_at(obj, "status.conditions")
+            .iter()
+            .any(|condition| condition["type"] == "Established" && condition["status"] == "True");
+
+        vec![
+            columns::name(obj),
+            json!(str_at(obj, "spec.scope")),
+            json!(served_versions(obj).join(",")),
+            json!(str_at(obj, "metadata.creationTimestamp")),
+            json!(str_at(obj, "spec.group")),
+            json!(str_at(obj, "spec.names.kind")),
+            json!(strings_at(obj, "spec.names.shortNames").join(",")),
+            json!(is_established),
+        ]
+    }
+
     fn allow_unconditional_update(&self) -> bool {
         false
     }
+}
+
+/// The names of the served versions in alphabetical order, with a mark at the storage version.
+fn served_versions(obj: &Value) -> Vec<String> {
+    let mut names = Vec::new();
+
+    for version in list_at(obj, "spec.versions") {
+        if version["served"] == true {
+            let mark = if version["storage"] == true {
+                "(storage)"
+            } else {
+                ""
+            };
+            names.push(format!("{}{mark}", str_at(version, "name")));
+        }
+    }
+
+    names.sort_unstable();
+    names
+}
+
+/// Which of the types `array` and `object` the items of the sets in a definition have.
+fn compound_set_items(obj: &Value) -> BTreeSet<&str> {
+    let versions = list_at(obj, "spec.versions").iter();
+
+    let mut schemas: Vec<&Value> = versions
+        .filter_map(|version| at(version, "schema.openAPIV3Schema"))
+        .collect();
+
+    let mut types = BTreeSet::new();
+
+    while let Some(schema) = schemas.pop() {
+        let ty = str_at(schema, "items.type");
+
+        if str_at(schema, "x-kubernetes-list-type") == "set" && matches!(ty, "array" | "object") {
+            types.insert(ty);
+        }
+
+        schemas.extend(validate::children(schema).into_iter().map(|(_, child)| child));
+    }
+
+    types
 }
 
 fn set_text_default(obj: &mut Value, path: &str, value: String) {

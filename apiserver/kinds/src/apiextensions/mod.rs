@@ -31,5 +31,10 @@ pub const CLEANUP: &str = "customresourcecleanup.apiextensions.k8s.io";
 const APPROVED: &str = "api-approved.kubernetes.io";
 
 pub(crate) fn strategies() -> Vec<&'static dyn Strategy> {
-    vec![&definition::CrdStrategy]
+    vec![&definition::CrdStrategy { is_preview: false }]
+}
+
+/// The strategy of definitions in the next release.
+pub(crate) fn preview_strategy() -> &'static dyn Strategy {
+    &definition::CrdStrategy { is_preview: true }
 }

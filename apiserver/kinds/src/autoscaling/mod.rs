@@ -3,6 +3,7 @@
 //!
 //! Upstream: `pkg/registry/autoscaling`, `pkg/apis/autoscaling`.
 
+pub(crate) mod generation;
 mod hpa;
 pub mod scale;
 

@@ -38,6 +38,7 @@ pub(super) const RULES: &[SecurityRule] = &[
         VersionedCheck(27, SYSCTLS[1]),
         VersionedCheck(29, SYSCTLS[2]),
         VersionedCheck(32, SYSCTLS[3]),
+        VersionedCheck(37, SYSCTLS[4]),
     ]),
     SecurityRule::new(&[VersionedCheck(0, host_process)]),
 ];
@@ -417,7 +418,7 @@ pub(super) fn seccomp(subject: &CheckedPod<'_>) -> Option<SecurityViolation> {
 }
 
 /// Sysctls that do not affect other pods, in the order in which versions of the standard allowed them.
-const SAFE_SYSCTLS: [&str; 12] = [
+const SAFE_SYSCTLS: [&str; 14] = [
     "kernel.shm_rmid_forced",
     "net.ipv4.ip_local_port_range",
     "net.ipv4.tcp_syncookies",
@@ -430,14 +431,17 @@ const SAFE_SYSCTLS: [&str; 12] = [
     "net.ipv4.tcp_keepalive_probes",
     "net.ipv4.tcp_rmem",
     "net.ipv4.tcp_wmem",
+    "net.ipv4.tcp_slow_start_after_idle",
+    "net.ipv4.tcp_notsent_lowat",
 ];
 
-/// The checks that allow the first 5, 6, 10 and 12 of them.
-const SYSCTLS: [CheckFn; 4] = [
+/// The checks that allow the first 5, 6, 10, 12 and 14 of them.
+const SYSCTLS: [CheckFn; 5] = [
     |subject| sysctls(subject, 5),
     |subject| sysctls(subject, 6),
     |subject| sysctls(subject, 10),
     |subject| sysctls(subject, 12),
+    |subject| sysctls(subject, 14),
 ];
 
 fn sysctls(subject: &CheckedPod<'_>, allowed: usize) -> Option<SecurityViolation> {

@@ -18,10 +18,13 @@ use json_tree::Value;
 pub use policy::{SecurityDefaults, SecurityLevel, SecurityPolicy, SecurityStandard, SecurityVersion};
 pub use subject::CheckedPod;
 
+use crate::FeatureGates;
 use crate::tree::{by_text, list_at, str_at};
 
 /// The minor version for `latest`, which is the last one in which a check changed.
 const NEWEST: u32 = 35;
+/// The same with the preview of the next release.
+const NEWEST_OF_PREVIEW: u32 = 37;
 
 /// A field of a pod that a standard forbids.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -63,8 +66,17 @@ impl SecurityRule {
 }
 
 /// Returns all violations of a standard in a pod, in the order of the rules.
-pub fn violations(standard: SecurityStandard, subject: &CheckedPod<'_>) -> Vec<SecurityViolation> {
-    let minor = standard.version.minor().min(NEWEST);
+pub fn violations(
+    gates: FeatureGates,
+    standard: SecurityStandard,
+    subject: &CheckedPod<'_>,
+) -> Vec<SecurityViolation> {
+    let newest = if gates.is_preview {
+        NEWEST_OF_PREVIEW
+    } else {
+        NEWEST
+    };
+    let minor = standard.version.minor().min(newest);
 
     let is_restricted = match standard.level {
         SecurityLevel::Privileged => return Vec::new(),

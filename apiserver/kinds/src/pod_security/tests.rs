@@ -99,7 +99,11 @@ fn check(standard: &str, spec: Value, expect: &str) {
 fn check_pod(standard: &str, pod: &Value, expect: &str) {
     let (level, version) = standard.split_once(' ').unwrap_or((standard, "latest"));
     let standard = policy(&format!("enforce={level} enforce-version={version}")).enforce;
-    let got = details(&violations(standard, &CheckedPod::of(pod)));
+    let got = details(&violations(
+        FeatureGates::default(),
+        standard,
+        &CheckedPod::of(pod),
+    ));
 
     assert_eq!(
         if got.is_empty() { "ok" } else { &got },

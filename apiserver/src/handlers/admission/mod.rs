@@ -30,6 +30,7 @@ mod default_tolerations;
 mod device_claims;
 mod expression;
 mod form;
+mod from_files;
 mod joining;
 mod json_patch;
 mod limit_ranger;

@@ -11,7 +11,7 @@ use kinds::pod_security::{
     self as standards, CheckedPod, SecurityLevel, SecurityPolicy, SecurityStandard, details, reasons,
     violations,
 };
-use kinds::{Subresource, field, tree};
+use kinds::{FeatureGates, Subresource, field, tree};
 use schema::Tree;
 use schema::go::quote;
 use std::collections::{BTreeMap, HashSet};
@@ -79,8 +79,12 @@ fn annotate(review: &PluginRequest<'_>, key: &str, value: String) {
 }
 
 /// The message about an object that violates a standard which is not enforced.
-fn would_violate(standard: SecurityStandard, subject: &CheckedPod<'_>) -> Option<String> {
-    let broken = violations(standard, subject);
+fn would_violate(
+    review: &PluginRequest<'_>,
+    standard: SecurityStandard,
+    subject: &CheckedPod<'_>,
+) -> Option<String> {
+    let broken = violations(review.context.catalog.gates, standard, subject);
 
     (!broken.is_empty()).then(|| {
         format!(
@@ -100,7 +104,7 @@ fn audit(review: &PluginRequest<'_>, policy: &SecurityPolicy, subject: &CheckedP
         );
     }
 
-    if let Some(text) = would_violate(policy.audit, subject) {
+    if let Some(text) = would_violate(review, policy.audit, subject) {
         annotate(review, "audit-violations", text);
     }
 }
@@ -130,7 +134,7 @@ fn pod(review: &PluginRequest<'_>, pod: &Tree, old: Option<&Tree>) -> ApiResult<
     }
 
     audit(review, &policy, &subject);
-    let broken = violations(policy.enforce, &subject);
+    let broken = violations(review.context.catalog.gates, policy.enforce, &subject);
 
     if broken.is_empty() {
         warn(review, &policy, &subject);
@@ -177,7 +181,7 @@ fn template(review: &PluginRequest<'_>, object: &Tree) -> ApiResult<()> {
 }
 
 fn warn(review: &PluginRequest<'_>, policy: &SecurityPolicy, subject: &CheckedPod<'_>) {
-    if let Some(text) = would_violate(policy.warn, subject) {
+    if let Some(text) = would_violate(review, policy.warn, subject) {
         review.context.warnings.add(text);
     }
 }
@@ -247,15 +251,15 @@ fn warnings_about_pods(
             .contains(tree::str_at(pod, "spec.runtimeClassName"))
     });
 
-    Ok(describe(&pods, namespace, standard))
+    Ok(describe(review.context.catalog.gates, &pods, namespace, standard))
 }
 
 /// The warnings about the first pods of a list that violate a standard.
-fn describe(pods: &[Tree], namespace: &str, standard: SecurityStandard) -> Vec<String> {
+fn describe(gates: FeatureGates, pods: &[Tree], namespace: &str, standard: SecurityStandard) -> Vec<String> {
     let mut by_reason: BTreeMap<String, Vec<&str>> = BTreeMap::new();
 
     for pod in pods.iter().take(PODS_MAX) {
-        let broken = violations(standard, &CheckedPod::of(pod));
+        let broken = violations(gates, standard, &CheckedPod::of(pod));
 
         if !broken.is_empty() {
             by_reason
@@ -355,7 +359,7 @@ mod tests {
         let standard = SecurityPolicy::of([("pod-security.kubernetes.io/enforce", "baseline")]).enforce;
 
         assert_eq!(
-            describe(&distinct_first(pods), "n", standard),
+            describe(FeatureGates::default(), &distinct_first(pods), "n", standard),
             [
                 "new PodSecurity enforce level only checked against the first 3000 of 3002 existing pods",
                 "existing pods in namespace \"n\" violate the new PodSecurity enforce level \"baseline:latest\"",

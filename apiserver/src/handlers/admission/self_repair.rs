@@ -24,6 +24,17 @@ pub(super) fn is_configuration(target: &WriteTarget<'_>) -> bool {
     target.kind.resource.group == GROUP
 }
 
+/// Whether a write is the review of a token or of a permission, without which other servers accept no request.
+pub(super) fn is_review(target: &WriteTarget<'_>) -> bool {
+    let resource = &target.kind.resource;
+
+    target.kind.custom.is_none()
+        && matches!(
+            resource.group.as_str(),
+            "authentication.k8s.io" | "authorization.k8s.io"
+        )
+}
+
 /// Whether a write reports the state of nodes, pods and endpoints. It is accepted even if a webhook does not answer or an
 /// expression fails, because nothing can be repaired without it.
 pub(super) fn reports_state(target: &WriteTarget<'_>) -> bool {

@@ -18,7 +18,7 @@ use crate::state::context::RequestContext;
 use crate::state::reviewers::WriteAttempts;
 use bytes::Bytes;
 use json_tree::json;
-use kinds::{Subresource, field, tree, write};
+use kinds::{Subresource, field, preview, tree, write};
 use mvcc::{Entry, Key, Precondition};
 use schema::Tree;
 use schema::budget::OBJECT;
@@ -250,11 +250,16 @@ fn prepare(context: &RequestContext, kind: &ServedKind, identity: &mut NewObject
 
 /// Applies the validation of the kind. Only a valid object gets the warnings of the kind.
 fn validate(context: &RequestContext, kind: &Arc<ServedKind>, tree: &Tree) -> ApiResult<()> {
+    let gates = context.catalog.gates;
+
     let errors = context.validating(kind, || {
-        write::validate_create(&*kind.strategy, &context.empties.get().put_back(tree))
+        preview::validating(gates, &kind.resource, tree, None, || {
+            write::validate_create(&*kind.strategy, &context.empties.get().put_back(tree))
+        })
     })?;
 
-    let mut errors = context.catalog.gates.relax(&kind.resource, errors);
+    let errors = gates.relax(&kind.resource, errors);
+    let mut errors = preview::correct(gates, &kind.resource, tree, None, errors);
     let name = tree::str_at(tree, "metadata.name");
 
     if errors.is_empty() && name.len() > NAME_BYTES_MAX {

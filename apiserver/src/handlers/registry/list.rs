@@ -16,6 +16,7 @@ use crate::resources::request::query::parse_uint;
 use crate::resources::status::{ApiError, ApiResult};
 use crate::resources::storage::codec::StorageCodec;
 use crate::state::context::RequestContext;
+use kinds::preview::is_new_selector;
 use mvcc::{Entry, Key, Revision, View};
 use schema::Tree;
 use schema::go::quote;
@@ -44,7 +45,9 @@ impl ListSelection {
         mut options: ListOptions,
     ) -> ApiResult<Self> {
         for term in &mut options.fields.terms {
-            term.field = stored_field(kind, &term.field)?;
+            if !context.catalog.gates.is_preview || !is_new_selector(&kind.resource, &term.field) {
+                term.field = stored_field(kind, &term.field)?;
+            }
         }
 
         let selected = options.fields.required("metadata.namespace");
@@ -65,12 +68,11 @@ impl ListSelection {
             Some(context.info.path_name.clone())
         };
 
-        let is_read = kind.custom.is_some()
-            && options
-                .fields
-                .terms
-                .iter()
-                .any(|term| !term.field.starts_with("metadata."));
+        let is_read = options
+            .fields
+            .terms
+            .iter()
+            .any(|term| may_need_object(kind, &term.field));
 
         let read = is_read.then(|| (context.server.codec.clone(), kind.clone()));
 
@@ -89,6 +91,9 @@ impl ListSelection {
         self.matches_metadata(entry)
             && match &self.read {
                 None => self.options.fields.matches(|field| field_value(entry, field)),
+                Some((codec, kind)) if kind.custom.is_none() => {
+                    matches_built_in(codec, kind, entry, &self.options.fields)
+                }
                 Some((codec, kind)) => matches_custom(codec, kind, entry, &self.options.fields),
             }
     }
@@ -122,7 +127,11 @@ impl ListSelection {
 
     /// A stored attribute that all selected objects have, if possible one that is indexed and is not the phase.
     pub(super) fn attribute(&self) -> Option<(&str, &str)> {
-        let terms = self.options.fields.terms.iter().filter(|_| self.read.is_none());
+        let terms = self.options.fields.terms.iter().filter(|term| {
+            self.read
+                .as_ref()
+                .is_none_or(|(_, kind)| !may_need_object(kind, &term.field))
+        });
 
         let exact =
             terms.filter(|term| term.equal && !term.value.is_empty() && !term.field.starts_with("metadata."));
@@ -164,6 +173,38 @@ impl ListSelection {
             .as_ref()
             .is_none_or(|namespace| *namespace == key.namespace)
     }
+}
+
+/// Whether stored objects can lack the attribute for a selected field.
+fn may_need_object(kind: &ServedKind, field: &str) -> bool {
+    match kind.custom {
+        Some(_) => !field.starts_with("metadata."),
+        None => is_new_selector(&kind.resource, field),
+    }
+}
+
+/// Whether an object has the selected fields. It is decoded only if all fields that have attributes match.
+fn matches_built_in(
+    codec: &StorageCodec,
+    kind: &ServedKind,
+    entry: &Entry,
+    selector: &FieldSelector,
+) -> bool {
+    let mut stored = selector
+        .terms
+        .iter()
+        .filter(|term| !may_need_object(kind, &term.field));
+    let mut others = selector
+        .terms
+        .iter()
+        .filter(|term| may_need_object(kind, &term.field));
+
+    if !stored.all(|term| (field_value(entry, &term.field).unwrap_or_default() == term.value) == term.equal) {
+        return false;
+    }
+
+    let object = codec.tree(kind, entry, entry.revision).unwrap_or_default();
+    others.all(|term| (kinds::tree::str_at(&object, &term.field) == term.value) == term.equal)
 }
 
 /// Whether a custom resource has the selected fields. An object that was stored before a field became selectable is decoded.

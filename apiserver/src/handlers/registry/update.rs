@@ -19,7 +19,7 @@ use crate::resources::storage::empties;
 use crate::state::context::RequestContext;
 use crate::state::reviewers::WriteAttempts;
 use bytes::Bytes;
-use kinds::{Subresource, deletion, meta, tree, write};
+use kinds::{Subresource, deletion, meta, preview, tree, write};
 use mvcc::{Entry, Key, Precondition, View};
 use schema::Tree;
 use schema::budget::{OBJECT, TreeLimitError, TreeSize};
@@ -417,6 +417,7 @@ impl UpdateAttempt<'_> {
 
         admission::mutate(&mut review, &mut wanted, Some(&self.old))?;
         owners::deduplicate_admitted(context, &mut wanted);
+        self.keep_claim_statuses(&mut wanted);
 
         write::prepare_update(
             &*kind.strategy,
@@ -455,21 +456,39 @@ impl UpdateAttempt<'_> {
         })
     }
 
+    /// Restores the statuses of claims that the client has omitted. Decoding has also dropped those that it has emptied.
+    fn keep_claim_statuses(&self, wanted: &mut Tree) {
+        let gates = self.context.catalog.gates;
+
+        for path in preview::omitted_claim_statuses(gates, &self.kind.resource, self.sub, wanted, &self.old) {
+            let is_emptied = tree::at(&self.context.empties.get().lists().put_back(wanted), path).is_some();
+
+            if !is_emptied {
+                tree::carry_over(wanted, &self.old, path);
+            }
+        }
+    }
+
     /// Applies the validation of the kind, and passes its warnings on to the client.
     fn validate(&self, wanted: &Tree) -> ApiResult<()> {
         let context = self.context;
         let kind = self.kind;
+        let gates = context.catalog.gates;
 
         let (errors, warnings) = context.validating(kind, || {
             let empties = context.empties.get().lists();
-            write::review_update(&*kind.strategy, self.sub, &empties.put_back(wanted), &self.old)
+
+            preview::validating(gates, &kind.resource, wanted, Some(&self.old), || {
+                write::review_update(&*kind.strategy, self.sub, &empties.put_back(wanted), &self.old)
+            })
         })?;
 
         for warning in warnings {
             context.warnings.add(warning);
         }
 
-        let errors = context.catalog.gates.relax(&kind.resource, errors);
+        let errors = gates.relax(&kind.resource, errors);
+        let errors = preview::correct(gates, &kind.resource, wanted, Some(&self.old), errors);
 
         if !errors.is_empty() {
             let (kind_name, group) = kind.strategy.error_kind();

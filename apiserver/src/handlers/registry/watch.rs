@@ -4,6 +4,7 @@
 //!
 //! Upstream: `k8s.io/apiserver/pkg/endpoints/handlers`, `k8s.io/apiserver/pkg/storage/cacher`.
 
+mod compression;
 mod events;
 
 use super::get::revision;
@@ -19,14 +20,14 @@ use crate::handlers::custom::{self, DefinitionState, conversion};
 use crate::handlers::history::HistoryLimit;
 use crate::resources::catalog::ServedKind;
 use crate::resources::encoding::negotiate::{AcceptedMedia, MediaFormat, OfferedMedia, ResponseShape};
-use crate::resources::encoding::reply::ApiResponse;
+use crate::resources::encoding::reply::{self, ApiResponse};
 use crate::resources::request::options::ListOptions;
 use crate::resources::status::{ApiError, ApiResult};
 use crate::state::context::RequestContext;
 use axum::body::Body;
 use events::PendingWatchEvent;
 use futures::FutureExt as _;
-use http::header::{CONTENT_TYPE, HeaderValue};
+use kinds::gates::GatedBehavior;
 use mvcc::{Change, ChangeKind, Compacted, Entry, Interest, Key, Revision, View};
 use raft_store::{StoreWatcher, WatchEnd};
 use std::pin::pin;
@@ -60,6 +61,7 @@ pub(super) async fn watch(context: &RequestContext, kind: &Arc<ServedKind>) -> A
     let horizon = HistoryLimit::of(context, &selection.resource);
     let start = start(context, &selection, &horizon).await?;
     let is_lean = context.upgrade.is_none() && lean::is_asked(context, accepted);
+    let is_compressed = !is_lean && is_compressed(context, &selection.options);
 
     let send = |outlet: ResponseSender| {
         let stream = WatchServer {
@@ -111,21 +113,30 @@ pub(super) async fn watch(context: &RequestContext, kind: &Arc<ServedKind>) -> A
             ));
         }
 
-        Body::from_stream(ReceiverStream::new(receiver))
+        if is_compressed {
+            compression::body(receiver)
+        } else {
+            Body::from_stream(ReceiverStream::new(receiver))
+        }
     };
-
-    let mut reply = lean::marked(ApiResponse::new(body), is_lean);
 
     let media = match accepted.format {
         MediaFormat::Protobuf => "application/vnd.kubernetes.protobuf;stream=watch",
         _ => "application/json",
     };
 
-    reply
-        .headers_mut()
-        .insert(CONTENT_TYPE, HeaderValue::from_static(media));
+    Ok(lean::marked(
+        reply::stream(200, media, body, is_compressed),
+        is_lean,
+    ))
+}
 
-    Ok(reply)
+/// Only a watch that replaces a list is compressed.
+fn is_compressed(context: &RequestContext, options: &ListOptions) -> bool {
+    options.initial_events == Some(true)
+        && options.bookmarks
+        && context.accepts_gzip()
+        && context.catalog.gates.enables(GatedBehavior::CompressWatchLists)
 }
 
 fn reported(context: &RequestContext, outlet: &ResponseSender) -> Arc<WatchActivity> {

@@ -384,12 +384,17 @@ impl Catalog {
                 continue;
             }
 
-            // A kind that is already served is reused, so that it keeps its ID.
-            if let Some(known) = self.find_built_in(resource)
+            let gated = kinds::preview::strategy(gates, resource);
+            let was_gated = kinds::preview::strategy(self.gates, resource).is_some();
+
+            // A kind that is already served with the same rules is reused, so that it keeps its ID.
+            if gated.is_none()
+                && !was_gated
+                && let Some(known) = self.find_built_in(resource)
                 && known.schema.release == release
             {
                 kinds.push(known.clone());
-            } else if let Some(kind) = ServedKind::built_in(strategy, release) {
+            } else if let Some(kind) = ServedKind::built_in(gated.unwrap_or(strategy), release) {
                 kinds.push(Arc::new(kind));
             }
         }

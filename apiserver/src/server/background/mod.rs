@@ -1,6 +1,7 @@
 //! Background tasks of the API server: bootstrap objects, expiry of events, Leases and repairs. Where
 //! possible, they send requests like a client.
 
+mod admission_manifests;
 mod ages;
 mod api_services;
 pub(crate) mod bootstrap;
@@ -36,6 +37,7 @@ pub(crate) fn start(server: &Arc<ApiServerState>) {
     api_services::start(server);
     spawn(server, "event-expiry", expiry::run);
     spawn(server, "settings", settings::run);
+    spawn(server, "admission-manifests", admission_manifests::run);
     spawn(server, "revision-ages", ages::run);
     spawn(server, "memory", memory::run);
     spawn(server, "caches", caches::run);

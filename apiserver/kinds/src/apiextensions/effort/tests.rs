@@ -44,7 +44,10 @@ fn object(spec: &Value) -> Value {
 }
 
 fn refusal(definition: &Value) -> String {
-    summary(&write::validate_create(&CrdStrategy, definition))
+    summary(&write::validate_create(
+        &CrdStrategy { is_preview: false },
+        definition,
+    ))
 }
 
 fn list(items: &Value) -> Value {

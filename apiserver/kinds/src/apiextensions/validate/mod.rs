@@ -433,7 +433,7 @@ fn names(names: &Value, path: &FieldPath) -> FieldErrors {
 }
 
 /// The schemas directly below a schema, with their paths in errors.
-fn children(schema: &Value) -> Vec<(String, &Value)> {
+pub(super) fn children(schema: &Value) -> Vec<(String, &Value)> {
     let mut found = Vec::new();
 
     if let Some(other) = at(schema, "additionalProperties").filter(|other| other.is_object()) {

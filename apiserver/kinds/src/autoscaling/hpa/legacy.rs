@@ -333,5 +333,9 @@ pub(super) fn condition(condition: &Value) -> String {
         fields.text(name, str_at(condition, name));
     }
 
+    if let Some(generation) = at(condition, "observedGeneration") {
+        fields.raw("observedGeneration", &go_json(generation));
+    }
+
     fields.finish()
 }

@@ -13,7 +13,6 @@ use json_tree::{Value, json};
 
 use super::fields::{Container, PodSpec};
 use super::image;
-use super::resource_defaults;
 use crate::members::{change_at, change_items, present};
 use crate::quantity;
 use crate::tree::{bool_at, int_at, list_at, remove, set, set_default, str_at};
@@ -26,12 +25,12 @@ const INIT_CONTAINER_ANNOTATIONS: [&str; 4] = [
     "pod.alpha.kubernetes.io/init-containers",
 ];
 
-/// Defaults of a Pod.
-pub(crate) fn pod(pod: &mut Value) {
+/// Defaults of a Pod. `resources` sets those of the resources in its spec.
+pub(crate) fn pod(pod: &mut Value, resources: fn(&mut Value)) {
     outside_spec(pod);
 
     change_spec(pod, |spec| {
-        resource_defaults::pod(spec);
+        resources(spec);
         set_default(spec, "enableServiceLinks", true);
 
         if bool_at(spec, "hostNetwork") == Some(true) {

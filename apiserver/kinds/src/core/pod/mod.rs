@@ -40,15 +40,64 @@ use jiff::Timestamp;
 use json_tree::{Value, json};
 
 use crate::field::FieldErrors;
+use crate::gates::GatedBehavior;
+use crate::members::change_at;
 use crate::names::dns_label;
 use crate::tree::{at, bool_at, carry_over, int_at, list_at, remove, same_at, set, str_at};
-use crate::{ResourceDescriptor, Strategy, Subresource, TableColumn, Tree, meta};
+use crate::{FeatureGates, ResourceDescriptor, Strategy, Subresource, TableColumn, Tree, meta};
 
 pub(crate) fn strategies() -> Vec<&'static dyn Strategy> {
-    vec![&PodStrategy]
+    vec![&PodStrategy {
+        defaults_late: false,
+        ignores_empty: false,
+    }]
 }
 
-struct PodStrategy;
+/// The strategy with these gates, if they change it.
+pub(crate) fn gated_strategy(gates: FeatureGates) -> Option<&'static dyn Strategy> {
+    let defaults_late = gates.enables(GatedBehavior::DefaultPodResourcesLate);
+    let ignores_empty = gates.enables(GatedBehavior::IgnoreEmptyPodResources);
+
+    let strategy: &'static PodStrategy = match (defaults_late, ignores_empty) {
+        (false, false) => return None,
+        (true, false) => &PodStrategy {
+            defaults_late: true,
+            ignores_empty: false,
+        },
+        (false, true) => &PodStrategy {
+            defaults_late: false,
+            ignores_empty: true,
+        },
+        (true, true) => &PodStrategy {
+            defaults_late: true,
+            ignores_empty: true,
+        },
+    };
+
+    Some(strategy)
+}
+
+struct PodStrategy {
+    /// Whether pod-level resources get their defaults after admission, which can add containers.
+    defaults_late: bool,
+    /// Whether the containers decide the QoS class if the pod-level resources are empty.
+    ignores_empty: bool,
+}
+
+impl PodStrategy {
+    fn qos_class(&self, pod: &Value) -> &'static str {
+        if self.ignores_empty
+            && at(pod, "spec.resources").is_some()
+            && !resource_defaults::has_pod_level(&pod["spec"])
+        {
+            let mut without = pod.clone();
+            remove(&mut without, "spec.resources");
+            return qos::compute(&without);
+        }
+
+        qos::compute(pod)
+    }
+}
 
 static RESOURCE: LazyLock<&'static ResourceDescriptor> =
     LazyLock::new(|| ResourceDescriptor::known("", "v1", "pods"));
@@ -59,7 +108,13 @@ impl Strategy for PodStrategy {
     }
 
     fn default(&self, obj: &mut Tree) {
-        defaults::pod(obj);
+        let resources = if self.defaults_late {
+            resource_defaults::containers
+        } else {
+            resource_defaults::pod
+        };
+
+        defaults::pod(obj, resources);
     }
 
     fn default_status(&self, obj: &mut Tree) {
@@ -68,7 +123,12 @@ impl Strategy for PodStrategy {
 
     fn prepare_create(&self, obj: &mut Tree) {
         meta::start_generation(obj);
-        let class = qos::compute(obj);
+
+        if self.defaults_late {
+            change_at(obj, "spec", resource_defaults::admitted_pod);
+        }
+
+        let class = self.qos_class(obj);
         set(obj, "status", json!({"phase": "Pending", "qosClass": class}));
         features::drop_disabled(obj, None);
 
@@ -81,6 +141,17 @@ impl Strategy for PodStrategy {
     }
 
     fn prepare_update(&self, sub: Subresource, new: &mut Tree, old: &Tree) {
+        if self.defaults_late && matches!(sub, Subresource::None | Subresource::Resize) {
+            // A client that does not know the field drops it.
+            if at(new, "spec.resources").is_none() {
+                carry_over(new, old, "spec.resources");
+            }
+
+            if sub == Subresource::Resize {
+                change_at(new, "spec", resource_defaults::admitted_pod);
+            }
+        }
+
         match sub {
             Subresource::Status => prepare_status(new, old),
             Subresource::EphemeralContainers => {
@@ -119,7 +190,7 @@ impl Strategy for PodStrategy {
         match sub {
             Subresource::Status => status::validate(new, old),
             Subresource::EphemeralContainers => update::ephemeral_containers(new, old),
-            Subresource::Resize => resize::validate(new, old),
+            Subresource::Resize => resize::validate(new, old, self.qos_class(new)),
             _ => update::validate(new, old),
         }
     }

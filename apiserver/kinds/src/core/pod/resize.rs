@@ -59,8 +59,8 @@ fn merged(new: &[Value], old: &[Value]) -> Vec<Value> {
     new.iter().zip(old).map(merge).collect()
 }
 
-/// Validates a resize.
-pub(super) fn validate(new: &Value, old: &Value) -> FieldErrors {
+/// Validates a resize. `class` is the QoS class that follows from the new resources.
+pub(super) fn validate(new: &Value, old: &Value, class: &str) -> FieldErrors {
     let options = PodValidationOptions::pod(Some(old));
     let spec_path = FieldPath::new("spec");
     let mut errors = meta::validate_update(new, old);
@@ -74,7 +74,7 @@ pub(super) fn validate(new: &Value, old: &Value) -> FieldErrors {
         return field::forbidden(&whole(), "windows pods cannot be resized").into();
     }
 
-    if qos::class(old) != qos::compute(new) {
+    if qos::class(old) != class {
         let text = "Pod QOS Class may not change as a result of resizing";
         errors.push(field::invalid(&spec_path, str_at(new, "status.qosClass"), text));
     }

@@ -1,26 +1,51 @@
 //! Default requests of containers and of the pod, which are derived from the limits. They apply to pods, but
 //! not to templates.
 //!
-//! Upstream: `pkg/apis/core/v1`.
+//! Upstream: `pkg/apis/core/v1`, `pkg/api/pod`.
 
 use api_objects::pod_resources::quantities::{ResourceQuantities, aggregate, resources_at};
 use api_objects::pod_resources::{is_huge_page, is_pod_level};
 use json_tree::{Map, Value, json};
 
+use super::containers::each;
 use super::resource_names::may_overcommit;
 use crate::members::change_items;
 use crate::tree::{at, map_at, set};
 
 /// Sets the requests of every container and then those of the pod.
 pub(super) fn pod(spec: &mut Value) {
-    for list in ["containers", "initContainers"] {
-        change_items(spec, list, requests_from_limits);
-    }
+    containers(spec);
 
     if at(spec, "resources").is_some() {
         huge_page_limits(spec);
-        pod_requests(spec);
+
+        if !resources_at(spec, "resources.limits").is_empty() {
+            pod_requests(spec);
+        }
     }
+}
+
+/// Sets the requests of every container.
+pub(super) fn containers(spec: &mut Value) {
+    for list in ["containers", "initContainers"] {
+        change_items(spec, list, requests_from_limits);
+    }
+}
+
+/// Sets the requests and limits of a pod whose containers are final.
+pub(super) fn admitted_pod(spec: &mut Value) {
+    if has_pod_level(spec) {
+        huge_page_limits(spec);
+        pod_requests(spec);
+        pod_limits(spec);
+    }
+}
+
+/// Whether a pod has a request or a limit of its own.
+pub(super) fn has_pod_level(spec: &Value) -> bool {
+    ["resources.requests", "resources.limits"]
+        .into_iter()
+        .any(|path| map_at(spec, path).is_some_and(|amounts| !amounts.is_empty()))
 }
 
 fn requests_from_limits(container: &mut Value) {
@@ -67,11 +92,6 @@ fn huge_page_limits(spec: &mut Value) {
 /// The default of a pod's requests is the sum of its containers' requests, or else the pod's limits.
 fn pod_requests(spec: &mut Value) {
     let limits = map_at(spec, "resources.limits").cloned().unwrap_or_default();
-
-    if limits.is_empty() {
-        return;
-    }
-
     let mut requests = map_at(spec, "resources.requests").cloned().unwrap_or_default();
 
     for (name, sum) in aggregate(spec, "resources.requests") {
@@ -85,6 +105,29 @@ fn pod_requests(spec: &mut Value) {
     }
 
     set_resources(spec, "resources.requests", requests);
+}
+
+/// If every container limits a resource that the pod requests, the default of the pod's limit is their sum, or the request if
+/// that is larger.
+fn pod_limits(spec: &mut Value) {
+    let sums = aggregate(spec, "resources.limits");
+    let mut limits = map_at(spec, "resources.limits").cloned().unwrap_or_default();
+
+    for (name, request) in resources_at(spec, "resources.requests") {
+        let is_limited = |container: &Value| {
+            map_at(container, "resources.limits").is_some_and(|limits| limits.contains_key(&name))
+        };
+
+        if let Some(sum) = sums.get(&name)
+            && is_pod_level(&name)
+            && each(spec).all(is_limited)
+        {
+            let limit = std::cmp::max(&request, sum);
+            limits.entry(name).or_insert_with(|| json!(limit.to_string()));
+        }
+    }
+
+    set_resources(spec, "resources.limits", limits);
 }
 
 fn set_resources(owner: &mut Value, path: &str, resources: Map) {

@@ -15,6 +15,7 @@ mod types;
 mod validate;
 
 use super::self_repair;
+use crate::config_files::AdmissionManifests;
 use crate::resources::catalog::ConversionCache;
 use crate::resources::status::ApiResult;
 use crate::state::options::AdmissionPlugin;
@@ -26,6 +27,7 @@ use mvcc::View;
 use params::ConvertedParams;
 use schema::Tree;
 use source::{BoundPolicy, PolicyIndex, PolicySource};
+use std::sync::Arc;
 
 pub(super) use access::validate as validate_params;
 pub(crate) use status::follow as follow_types;
@@ -39,8 +41,8 @@ pub(crate) struct AdmissionPolicies {
     validating: PolicySource,
 }
 
-impl Default for AdmissionPolicies {
-    fn default() -> Self {
+impl AdmissionPolicies {
+    pub(crate) fn new(manifests: &AdmissionManifests) -> Self {
         Self {
             mutating: PolicySource::new(
                 ["mutatingadmissionpolicies", "mutatingadmissionpolicybindings"],
@@ -48,6 +50,7 @@ impl Default for AdmissionPolicies {
                     "mutatingadmissionpolicybindings.admissionregistration.k8s.io",
                     "mutatingadmissionpolicies.admissionregistration.k8s.io",
                 ],
+                manifests.mutating_policies.clone(),
             ),
             validating: PolicySource::new(
                 ["validatingadmissionpolicies", "validatingadmissionpolicybindings"],
@@ -55,32 +58,37 @@ impl Default for AdmissionPolicies {
                     "validatingadmissionpolicybindings.admissionregistration.k8s.io",
                     "validatingadmissionpolicies.admissionregistration.k8s.io",
                 ],
+                manifests.validating_policies.clone(),
             ),
         }
     }
 }
 
-/// Whether no policy is about such writes: changes of policies and bindings, so that a broken policy can always be deleted,
-/// access reviews, which evaluate policies of their own, and leases of the system.
-fn is_exempt(target: &WriteTarget<'_>) -> bool {
+/// The policies from files and the stored ones, in the order in which they run.
+type EligiblePolicies = [Option<Arc<PolicyIndex>>; 2];
+
+/// The policies that may see a write. None sees access reviews, which evaluate policies of their own, or leases of the system.
+/// Only those from files see policies and bindings, so that a broken stored policy can always be deleted.
+fn eligible(source: &PolicySource, target: &WriteTarget<'_>) -> EligiblePolicies {
     let resource = &target.kind.resource;
 
-    match resource.group.as_str() {
-        GROUP => !resource.plural.ends_with("webhookconfigurations"),
-        "authentication.k8s.io" | "authorization.k8s.io" => true,
-        _ => self_repair::is_system_lease(target),
+    if self_repair::is_review(target) || self_repair::is_system_lease(target) {
+        return [None, None];
     }
+
+    if resource.group == GROUP && !resource.plural.ends_with("webhookconfigurations") {
+        return [source.of_files(), None];
+    }
+
+    [source.of_files(), source.current(&target.cluster)]
 }
 
 /// Whether a policy may be about a write.
 fn concern(source: &PolicySource, target: &WriteTarget<'_>) -> bool {
-    let index = source.current(&target.cluster);
-
-    index.is_some_and(|index| {
-        !is_exempt(target)
-            && index
-                .candidates(target)
-                .any(|bound| bound.policy.constraints.concern(target))
+    eligible(source, target).into_iter().flatten().any(|index| {
+        index
+            .candidates(target)
+            .any(|bound| bound.policy.constraints.concern(target))
     })
 }
 
@@ -159,18 +167,17 @@ impl AdmissionReviewer for AdmissionPolicies {
     fn mutate<'a>(
         &'a self,
         write: &'a ReviewedWrite<'a>,
-        object: Tree,
+        mut object: Tree,
         old: Option<&'a Tree>,
         rounds: &'a mut ReinvocationContext,
     ) -> BoxFuture<'a, ApiResult<Tree>> {
         Box::pin(async move {
-            match self.mutating.current(&write.target.cluster) {
-                Some(index) => {
-                    let params = convert_params(&index, write, &object, old).await?;
-                    mutate::run(&index, write, object, old, &params, rounds).await
-                }
-                None => Ok(object),
+            for index in eligible(&self.mutating, &write.target).into_iter().flatten() {
+                let params = convert_params(&index, write, &object, old).await?;
+                object = mutate::run(&index, write, object, old, &params, rounds).await?;
             }
+
+            Ok(object)
         })
     }
 
@@ -181,20 +188,22 @@ impl AdmissionReviewer for AdmissionPolicies {
         old: Option<&'a Tree>,
     ) -> BoxFuture<'a, ApiResult<()>> {
         Box::pin(async move {
-            let Some(index) = self.validating.current(&write.target.cluster) else {
-                return Ok(());
-            };
-
+            let indexes = eligible(&self.validating, &write.target);
+            let indexes: Vec<&PolicyIndex> = indexes.iter().flatten().map(Arc::as_ref).collect();
             let translated = ConversionCache::default();
+            let mut params = ConvertedParams::new();
 
-            if write.target.kind.translation.is_some() {
-                // A conversion webhook is asked first, because the evaluation cannot wait.
-                let convert = || validate::convert(&index, write, object, old, &translated);
-                translated.complete(write.target.kind, convert).await?;
+            for index in &indexes {
+                if write.target.kind.translation.is_some() {
+                    // A conversion webhook is asked first, because the evaluation cannot wait.
+                    let convert = || validate::convert(index, write, object, old, &translated);
+                    translated.complete(write.target.kind, convert).await?;
+                }
+
+                params.extend(convert_params(index, write, object, old).await?);
             }
 
-            let params = convert_params(&index, write, object, old).await?;
-            validate::run(&index, write, object, old, &params, &translated)
+            validate::run(&indexes, write, object, old, &params, &translated)
         })
     }
 }

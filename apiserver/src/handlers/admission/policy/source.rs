@@ -2,7 +2,9 @@
 
 use super::constraints::MatchResources;
 use super::params::{ParamKind, ParamRef};
+use crate::config_files::ManifestFolder;
 use crate::handlers::admission::expression::{AdmissionExpression, MatchConditions};
+use crate::handlers::admission::from_files::FolderValue;
 use crate::handlers::admission::variables::PolicyVariable;
 use crate::handlers::admission::watched::WatchedValue;
 use crate::state::reviewers::{AdmissionContext, WriteTarget};
@@ -86,19 +88,30 @@ pub(super) struct PolicySource {
     /// The plural names of policies and of bindings.
     plurals: [&'static str; 2],
     index: WatchedValue<PolicyIndex>,
+    files: Option<FolderValue<PolicyIndex>>,
 }
 
 impl PolicySource {
     /// `stored_as` are the names of bindings and policies in the store.
-    pub(super) fn new(plurals: [&'static str; 2], stored_as: &'static [&'static str; 2]) -> Self {
+    pub(super) fn new(
+        plurals: [&'static str; 2],
+        stored_as: &'static [&'static str; 2],
+        folder: Option<Arc<ManifestFolder>>,
+    ) -> Self {
         Self {
             plurals,
             index: WatchedValue::new(stored_as),
+            files: folder.map(FolderValue::new),
         }
     }
 
     pub(super) fn exists(&self, view: &View) -> bool {
-        self.index.exists(view)
+        self.files.is_some() || self.index.exists(view)
+    }
+
+    /// The policies in files; `None` if the server has no folder for them.
+    pub(super) fn of_files(&self) -> Option<Arc<PolicyIndex>> {
+        Some(self.files.as_ref()?.current(PolicyIndex::read_files))
     }
 
     /// The policies as they are stored now; `None` if there are no bindings.
@@ -131,7 +144,7 @@ impl PolicyIndex {
             }
 
             let tree = cluster.codec.tree(kind, entry, entry.revision).ok()?;
-            Some(Arc::new(PolicyBinding::read(&tree, entry)))
+            Some(Arc::new(PolicyBinding::read(&tree, entry.revision)))
         };
 
         let bindings: Vec<Arc<PolicyBinding>> = view
@@ -157,7 +170,7 @@ impl PolicyIndex {
                 Some(known) => known.clone(),
                 None => {
                     let tree = cluster.codec.tree(policies, entry, entry.revision).ok()?;
-                    Arc::new(CompiledPolicy::read(&tree, entry))
+                    Arc::new(CompiledPolicy::read(&tree, entry.revision))
                 }
             };
 
@@ -166,6 +179,38 @@ impl PolicyIndex {
 
         let policies: Vec<BoundPolicy> = by_policy.into_iter().filter_map(read_policy).collect();
         Self::of(policies, bindings)
+    }
+
+    /// `objects` are policies and bindings in the order of their names.
+    fn read_files(objects: &[Tree]) -> Self {
+        let (bindings, policies): (Vec<&Tree>, Vec<&Tree>) = objects
+            .iter()
+            .partition(|object| tree::str_at(object, "kind").ends_with("Binding"));
+
+        let bindings: Vec<Arc<PolicyBinding>> = bindings
+            .into_iter()
+            .map(|binding| Arc::new(PolicyBinding::read(binding, Revision::ZERO)))
+            .collect();
+
+        let mut bound = Vec::new();
+
+        for policy in policies {
+            let name = tree::str_at(policy, "metadata.name");
+            let own: Vec<_> = bindings
+                .iter()
+                .filter(|binding| binding.policy == name)
+                .cloned()
+                .collect();
+
+            if !own.is_empty() {
+                bound.push(BoundPolicy {
+                    policy: Arc::new(CompiledPolicy::read(policy, Revision::ZERO)),
+                    bindings: own,
+                });
+            }
+        }
+
+        Self::of(bound, bindings)
     }
 
     fn of(policies: Vec<BoundPolicy>, bindings: Vec<Arc<PolicyBinding>>) -> Self {
@@ -216,12 +261,12 @@ impl PolicyIndex {
 }
 
 impl PolicyBinding {
-    fn read(binding: &Tree, entry: &Entry) -> Self {
+    fn read(binding: &Tree, revision: Revision) -> Self {
         let actions = tree::strings_at(binding, "spec.validationActions").into_iter();
 
         Self {
-            name: entry.object.key.name.clone(),
-            revision: entry.revision,
+            name: tree::str_at(binding, "metadata.name").into(),
+            revision,
             policy: tree::str_at(binding, "spec.policyName").to_owned(),
             constraints: tree::at(binding, "spec.matchResources").map(MatchResources::read),
             params: tree::at(binding, "spec.paramRef").map(ParamRef::read),
@@ -231,7 +276,7 @@ impl PolicyBinding {
 }
 
 impl CompiledPolicy {
-    fn read(policy: &Tree, entry: &Entry) -> Self {
+    fn read(policy: &Tree, revision: Revision) -> Self {
         static PLAIN: LazyLock<CelEnvironment> = LazyLock::new(|| CelEnvironment::for_admission().composed());
         let param_kind = tree::at(policy, "spec.paramKind").map(ParamKind::read);
         let mut environment = PLAIN.clone();
@@ -273,8 +318,8 @@ impl CompiledPolicy {
             || mutations.iter().any(|mutation| uses(&mutation.expression));
 
         Self {
-            name: entry.object.key.name.clone(),
-            revision: entry.revision,
+            name: tree::str_at(policy, "metadata.name").into(),
+            revision,
             constraints: MatchResources::read(
                 tree::at(policy, "spec.matchConstraints").unwrap_or(&Tree::Null),
             ),

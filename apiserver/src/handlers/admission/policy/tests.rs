@@ -2,6 +2,7 @@
 //! tests/upstream/recorded.
 
 use super::{AdmissionPolicies, GROUP};
+use crate::config_files::AdmissionManifests;
 use crate::resources::catalog::Catalog;
 use crate::state::ApiServerState;
 use crate::state::reviewers::{
@@ -14,6 +15,7 @@ use axum::body::Body;
 use http::Request;
 use http_body_util::BodyExt as _;
 use json_tree::json;
+use kinds::FeatureGates;
 use raft_store::{Env, Store, StoreOptions};
 use schema::Tree;
 use std::sync::Arc;
@@ -261,7 +263,7 @@ async fn the_audit_log_gets_annotations_of_accepted_writes() {
         plugins: &|_| Ok(()),
     };
 
-    AdmissionPolicies::default()
+    AdmissionPolicies::new(&AdmissionManifests::default())
         .validate(&write, &map("a", json!({})), None)
         .await
         .expect("only audited");
@@ -278,12 +280,62 @@ async fn the_audit_log_gets_annotations_of_accepted_writes() {
 }
 
 #[tokio::test]
+async fn the_preview_has_all_audit_failures_in_one_annotation() {
+    let server = Server::start().await;
+    let audit = json!({"spec": {"validationActions": ["Audit"]}});
+
+    for name in ["a", "b"] {
+        let spec = json!({"validations": vec![json!({"expression": "false"}); 30]});
+        server.bind(VALIDATING, name, json!(["configmaps"]), spec).await;
+
+        let binding = path("validatingadmissionpolicybindings", name);
+        assert_eq!(server.ask("PATCH", &binding, audit.clone()).await.0, 200);
+    }
+
+    let state = &server.0.inner;
+
+    for (gates, count, last) in [(FeatureGates::default(), 1, "a"), (FeatureGates::ALL, 50, "b")] {
+        let catalog = state.catalog().with_gates(gates);
+        let notes = ReviewNotes::default();
+        let user = UserInfo::authenticated("una", &[]);
+
+        let write = ReviewedWrite {
+            target: WriteTarget {
+                kind: catalog.find("", "v1", "configmaps").expect("a served kind"),
+                sub: "",
+                operation: AdmissionOperation::Create,
+                namespace: "default",
+                cluster: cluster(state, &catalog),
+            },
+            name: "",
+            user: &user,
+            dry_run: false,
+            options: Tree::Null,
+            notes: &notes,
+            plugins: &|_| Ok(()),
+        };
+
+        AdmissionPolicies::new(&AdmissionManifests::default())
+            .validate(&write, &map("a", json!({})), None)
+            .await
+            .expect("only audited");
+
+        let annotations = notes.into_inner().annotations;
+        let failures: Vec<Tree> = serde_json::from_str(&annotations[0].1).expect("JSON");
+
+        assert_eq!(annotations.len(), 1);
+        assert_eq!(failures.len(), count);
+        assert_eq!(failures[count - 1]["policy"], last);
+    }
+}
+
+#[tokio::test]
 async fn unchanged_policies_are_not_compiled_again() {
     let server = Server::start().await;
     let validations = || json!({"validations": [{"expression": "true"}]});
     let state = &server.0.inner;
     let catalog = state.catalog();
-    let policies = AdmissionPolicies::default();
+    let policies = AdmissionPolicies::new(&AdmissionManifests::default());
     let cluster = cluster(state, &catalog);
 
     assert!(

@@ -17,14 +17,16 @@ use json_tree::json;
 use schema::Tree;
 use std::collections::BTreeMap;
 
-/// The audit annotation about a validation that failed.
+/// The audit annotation about the validations that failed.
 const FAILURE: &str = "validation.policy.admission.k8s.io/validation_failure";
+/// Number of failures in that annotation with the preview, as in upstream. Without the preview, it has only the first.
+const FAILURES_MAX: usize = 50;
 /// Longest value of an audit annotation, in bytes.
 const ANNOTATION_BYTES_MAX: usize = 10 * 1024;
 
 /// Fails if a policy refuses the write. All policies are evaluated, because each can add warnings and audit annotations.
 pub(super) fn run(
-    index: &PolicyIndex,
+    indexes: &[&PolicyIndex],
     write: &ReviewedWrite<'_>,
     object: &Tree,
     old: Option<&Tree>,
@@ -39,12 +41,19 @@ pub(super) fn run(
         translated,
         refusal: None,
         namespace: None,
+        failures: Vec::new(),
     };
 
-    for bound in index.candidates(&write.target) {
-        run.policy(bound)?;
+    let evaluated = indexes
+        .iter()
+        .flat_map(|index| index.candidates(&write.target))
+        .try_for_each(|bound| run.policy(bound));
+
+    if !run.failures.is_empty() {
+        write.notes.annotate(FAILURE, &json!(run.failures).to_string());
     }
 
+    evaluated?;
     run.refusal.map_or(Ok(()), Err)
 }
 
@@ -81,6 +90,8 @@ struct ValidationRun<'a> {
     refusal: Option<ApiError>,
     /// The namespace of the object, read for the first policy that uses it.
     namespace: Option<Tree>,
+    /// The failed validations for the audit log.
+    failures: Vec<Tree>,
 }
 
 impl ValidationRun<'_> {
@@ -194,6 +205,22 @@ impl ValidationRun<'_> {
         self.refusal = Some(refusal::of_validation(self.write, self.object, &message, reason));
     }
 
+    /// Notes a failed validation for the audit log.
+    fn audit(&mut self, policy: &CompiledPolicy, binding: &PolicyBinding, index: usize, message: &str) {
+        let is_preview = self.write.target.cluster.catalog.gates.is_preview;
+        let failures_max = if is_preview { FAILURES_MAX } else { 1 };
+
+        if self.failures.len() < failures_max {
+            self.failures.push(json!({
+                "message": message,
+                "policy": &*policy.name,
+                "binding": &*binding.name,
+                "expressionIndex": index,
+                "validationActions": binding.actions,
+            }));
+        }
+    }
+
     /// Does what the binding says about failed validations.
     fn apply(
         &mut self,
@@ -237,10 +264,7 @@ impl ValidationRun<'_> {
                         metrics.validated(&check, error, "warn");
                     }
                     _ => {
-                        self.write
-                            .notes
-                            .annotate(FAILURE, &failure(policy, binding, index, &message));
-
+                        self.audit(policy, binding, index, &message);
                         metrics.validated(&check, error, "audit");
                     }
                 }
@@ -290,16 +314,4 @@ pub(super) fn namespace(write: &ReviewedWrite<'_>) -> ApiResult<Tree> {
         .core("namespaces", "", target.namespace);
 
     namespace.ok_or_else(|| ApiError::not_found(&GroupResource::new("", "namespaces"), target.namespace))
-}
-
-/// The value of the audit annotation about a failed validation.
-fn failure(policy: &CompiledPolicy, binding: &PolicyBinding, index: usize, message: &str) -> String {
-    json!([{
-        "message": message,
-        "policy": &*policy.name,
-        "binding": &*binding.name,
-        "expressionIndex": index,
-        "validationActions": binding.actions,
-    }])
-    .to_string()
 }

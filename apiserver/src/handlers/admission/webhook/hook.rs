@@ -3,9 +3,12 @@
 //!
 //! Upstream: `k8s.io/apiserver/pkg/admission/configuration`.
 
+use crate::config_files::ManifestFolder;
 use crate::handlers::admission::expression::MatchConditions;
+use crate::handlers::admission::from_files::FolderValue;
 use crate::handlers::admission::rule::{self, RuleWithOperations};
 use crate::handlers::admission::selectors::AdmissionSelectors;
+use crate::handlers::admission::self_repair;
 use crate::handlers::admission::watched::WatchedValue;
 use crate::remote::{ANSWER_BYTES_MAX, KubeconfigUsers, WebhookClient};
 use crate::resources::catalog::ServedKind;
@@ -95,13 +98,29 @@ struct ParsedWebhookConfig {
 #[derive(Default)]
 pub(super) struct WebhookList {
     configurations: Vec<Arc<ParsedWebhookConfig>>,
-    pub(super) all: Vec<Arc<AdmissionWebhook>>,
+    all: Vec<Arc<AdmissionWebhook>>,
 }
 
-/// Provides the current [`WebhookList`].
+/// The webhooks that may see a write.
+pub(super) struct EligibleWebhooks {
+    from_files: Option<Arc<Vec<AdmissionWebhook>>>,
+    stored: Option<Arc<WebhookList>>,
+}
+
+impl EligibleWebhooks {
+    /// The webhooks in the order in which they are called.
+    pub(super) fn iter(&self) -> impl Iterator<Item = &AdmissionWebhook> {
+        let from_files = self.from_files.as_deref().map_or(&[][..], Vec::as_slice);
+        let stored = self.stored.as_deref().map_or(&[][..], |list| list.all.as_slice());
+        from_files.iter().chain(stored.iter().map(Arc::as_ref))
+    }
+}
+
+/// Provides the webhooks of one kind of configurations, from the store and from files.
 pub(super) struct WebhookSource {
     plural: &'static str,
     hooks: WatchedValue<WebhookList>,
+    files: Option<FolderValue<Vec<AdmissionWebhook>>>,
     users: KubeconfigUsers,
 }
 
@@ -110,23 +129,52 @@ impl WebhookSource {
     pub(super) fn new(
         plural: &'static str,
         stored_as: &'static [&'static str; 1],
+        folder: Option<Arc<ManifestFolder>>,
         users: KubeconfigUsers,
     ) -> Self {
         Self {
             plural,
             hooks: WatchedValue::new(stored_as),
+            files: folder.map(FolderValue::new),
             users,
         }
     }
 
     pub(super) fn exists(&self, view: &View) -> bool {
-        self.hooks.exists(view)
+        self.files.is_some() || self.hooks.exists(view)
     }
 
-    /// The webhooks as they are stored now; `None` if there are none.
-    pub(super) fn current(&self, cluster: &AdmissionContext<'_>) -> Option<Arc<WebhookList>> {
-        self.hooks
-            .current(cluster, |view, known| self.read(cluster, view, known))
+    /// The webhooks as they are configured now. Only those from files see configurations, so that a broken stored one can
+    /// always be deleted.
+    pub(super) fn eligible(&self, target: &WriteTarget<'_>) -> EligibleWebhooks {
+        let cluster = &target.cluster;
+        let files = self.files.as_ref();
+
+        let stored = if self_repair::is_configuration(target) {
+            None
+        } else {
+            self.hooks
+                .current(cluster, |view, known| self.read(cluster, view, known))
+        };
+
+        EligibleWebhooks {
+            from_files: files.map(|files| files.current(|objects| self.read_files(objects))),
+            stored,
+        }
+    }
+
+    fn read_files(&self, configurations: &[Tree]) -> Vec<AdmissionWebhook> {
+        let mut hooks = Vec::new();
+
+        for configuration in configurations {
+            let name = tree::str_at(configuration, "metadata.name");
+
+            for hook in tree::list_at(configuration, "webhooks") {
+                hooks.push(AdmissionWebhook::read(name, hook, &self.users));
+            }
+        }
+
+        hooks
     }
 
     fn read(&self, cluster: &AdmissionContext<'_>, view: &View, known: &WebhookList) -> WebhookList {

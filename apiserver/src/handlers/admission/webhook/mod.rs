@@ -11,6 +11,7 @@ mod review;
 use super::expression::{ExpressionError, ExpressionInputs, VariableValues};
 use super::form::{self, ReviewedForm};
 use super::self_repair;
+use crate::config_files::AdmissionManifests;
 use crate::filters::audit::redact;
 use crate::filters::metrics::admission::{WebhookCall, WebhookOutcome};
 use crate::remote::{WebhookCredentials, WebhookError};
@@ -25,6 +26,7 @@ use bytes::Bytes;
 use futures::future::{BoxFuture, join_all};
 use hook::{AdmissionWebhook, WebhookSource};
 use json_tree::json;
+use kinds::gates::GatedBehavior;
 use mvcc::View;
 use review::AdmissionResponse;
 use schema::Tree;
@@ -47,16 +49,18 @@ pub(crate) struct AdmissionWebhooks {
 }
 
 impl AdmissionWebhooks {
-    pub(crate) fn new(credentials: &WebhookCredentials) -> Self {
+    pub(crate) fn new(credentials: &WebhookCredentials, manifests: &AdmissionManifests) -> Self {
         Self {
             mutating: WebhookSource::new(
                 "mutatingwebhookconfigurations",
                 &["mutatingwebhookconfigurations.admissionregistration.k8s.io"],
+                manifests.mutating_webhooks.clone(),
                 credentials.mutating.clone(),
             ),
             validating: WebhookSource::new(
                 "validatingwebhookconfigurations",
                 &["validatingwebhookconfigurations.admissionregistration.k8s.io"],
+                manifests.validating_webhooks.clone(),
                 credentials.validating.clone(),
             ),
         }
@@ -82,13 +86,15 @@ struct WebhookInvocation<'a> {
 
 /// Whether a webhook may be called about a write.
 fn concern(source: &WebhookSource, target: &WriteTarget<'_>) -> bool {
-    let hooks = source.current(&target.cluster);
+    let gates = target.cluster.catalog.gates;
+    let is_hidden = self_repair::is_review(target) && gates.enables(GatedBehavior::HideReviewsFromWebhooks);
 
-    hooks.is_some_and(|hooks| {
-        !self_repair::is_configuration(target)
-            && !self_repair::is_system_lease(target)
-            && hooks.all.iter().any(|hook| hook.kind(target).is_some())
-    })
+    if is_hidden || self_repair::is_system_lease(target) {
+        return false;
+    }
+
+    let hooks = source.eligible(target);
+    hooks.iter().any(|hook| hook.kind(target).is_some())
 }
 
 impl AdmissionReviewer for AdmissionWebhooks {
@@ -123,9 +129,10 @@ impl AdmissionReviewer for AdmissionWebhooks {
         rounds: &'a mut ReinvocationContext,
     ) -> BoxFuture<'a, ApiResult<Tree>> {
         Box::pin(async move {
-            let hooks = self.mutating.current(&write.target.cluster);
+            let hooks = self.mutating.eligible(&write.target);
+            let hooks: Vec<&AdmissionWebhook> = hooks.iter().collect();
 
-            for (index, hook) in hooks.iter().flat_map(|hooks| &hooks.all).enumerate() {
+            for (index, hook) in hooks.into_iter().enumerate() {
                 let id = || format!("{}/{}", hook.configuration, hook.name);
 
                 if !rounds.includes(id) {
@@ -171,11 +178,10 @@ impl AdmissionReviewer for AdmissionWebhooks {
         old: Option<&'a Tree>,
     ) -> BoxFuture<'a, ApiResult<()>> {
         Box::pin(async move {
-            let Some(hooks) = self.validating.current(&write.target.cluster) else {
-                return Ok(());
-            };
+            let hooks = self.validating.eligible(&write.target);
+            let hooks: Vec<&AdmissionWebhook> = hooks.iter().collect();
 
-            let calls = hooks.all.iter().enumerate().map(|(index, hook)| {
+            let calls = hooks.into_iter().enumerate().map(|(index, hook)| {
                 let call = WebhookInvocation {
                     hook,
                     index,
