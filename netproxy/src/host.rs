@@ -3,13 +3,14 @@
 //! `requirements` loads kernel modules and checks the kernel. Three modules open the host's firewall for pods and for the hosts
 //! of the cluster, which `members` watches: `firewall` for iptables, `ruleset` for nftables, and `firewalld`. `managers` keeps
 //! network managers away from the node's devices, and `bridge` repairs the bridge of the pods. `verdict` decides whether a fault
-//! makes the node NotReady.
+//! makes the node NotReady. `hint` tells programs in pods which backend of iptables to use.
 
 mod bridge;
 mod fault;
 mod files;
 mod firewall;
 mod firewalld;
+mod hint;
 mod managers;
 mod members;
 mod requirements;
@@ -30,6 +31,7 @@ pub use bridge::PodBridge;
 pub use fault::HostFault;
 use firewall::{FilterPolicy, IptablesFirewall};
 use firewalld::Firewalld;
+pub use hint::{ensure_iptables_hint, keep_iptables_hint};
 use members::{AllowedSources, ClusterHostWatch};
 pub use requirements::{NetworkRequirements, has_module};
 use ruleset::NftablesFirewall;
@@ -126,6 +128,7 @@ pub async fn examine(requirements: &NetworkRequirements) -> Vec<HostFault> {
 pub(crate) async fn restore() -> io::Result<()> {
     let in_iptables = firewall::remove().await?;
     ruleset::remove().await?;
+    hint::remove().await?;
     firewalld::remove(in_iptables).await?;
     managers::remove().await
 }

@@ -2,6 +2,7 @@
 //! and /proc/sys for settings. These modules make no decisions.
 
 pub(crate) mod addresses;
+mod chains;
 mod flows;
 mod ipvs;
 pub(crate) mod netlink;
@@ -10,6 +11,7 @@ pub(crate) mod settings;
 mod tables;
 
 pub use addresses::{AddressWatch, DeviceIndex};
+pub(crate) use chains::EmptyChain;
 pub(crate) use flows::delete_flows;
 pub use ipvs::Ipvs;
 pub use nft::Nft;

@@ -10,9 +10,9 @@ use super::nft::Nft;
 use crate::compile::nftables::{ElementChange, NftField, NftTransaction, bytes};
 use crate::model::IpFamily;
 
-const SUBSYSTEM: u16 = 10;
-const BEGIN: u16 = 0x10;
-const END: u16 = 0x11;
+pub(super) const SUBSYSTEM: u16 = 10;
+pub(super) const BEGIN: u16 = 0x10;
+pub(super) const END: u16 = 0x11;
 const GET_TABLE: u16 = SUBSYSTEM << 8 | 1;
 const GET_RULE: u16 = SUBSYSTEM << 8 | 7;
 const GET_GENERATION: u16 = SUBSYSTEM << 8 | 16;
@@ -200,11 +200,11 @@ pub(crate) fn generation_with(family: &str, table: &str) -> Option<u32> {
         .map(u32::from_be_bytes)
 }
 
-fn in_table(family: IpFamily, table: &str) -> NetlinkBody {
+pub(super) fn in_table(family: IpFamily, table: &str) -> NetlinkBody {
     NetlinkBody::new(&[if family == IpFamily::V4 { IPV4 } else { IPV6 }, 0, 0, 0]).text(LIST_TABLE, table)
 }
 
-fn batch_message(kind: u16) -> NetlinkRequest {
+pub(super) fn batch_message(kind: u16) -> NetlinkRequest {
     let [high, low] = SUBSYSTEM.to_be_bytes();
 
     NetlinkRequest {

@@ -1,6 +1,7 @@
 //! Tests the routes between nodes by sending packets between their pods, in network namespaces. The tests need root, `ip` and
 //! `nft`; without them, they print a message and pass.
 
+mod hint;
 mod host;
 mod net;
 mod throughput;

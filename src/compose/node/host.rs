@@ -33,6 +33,11 @@ pub(super) fn spawn(
 ) -> Option<NetworkReadiness> {
     remove_empty_records(Path::new(CNI_RESULTS));
     free_unrecorded_addresses(&node.cni_data_dir.join(nodeagent::CNI_NETWORK));
+
+    let families = cluster.cluster_cidr.families();
+    let hint = move || netproxy::host::keep_iptables_hint(families.clone());
+    tasks.spawn_until(stop, retrying("iptables-hint", hint));
+
     let folder = node.cni_conf_dir.as_ref();
 
     if clients.is_separate && folder.is_none() {

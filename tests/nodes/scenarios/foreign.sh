@@ -36,6 +36,8 @@ crash agent-0
 shows "*:$address?" source_at "$name"
 on agent-0 nft flush ruleset
 shows "*:$address?" source_at "$name"
+# Calico and Cilium find the backend of iptables by this chain.
+shows '*:KUBE-IPTABLES-HINT *' on agent-0 iptables-nft-save -t mangle
 
 # Others are refused: a neighbour, an address beside that of a pod, and that of a pod that has gone.
 ask_from() {
