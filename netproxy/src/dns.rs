@@ -7,8 +7,8 @@
 //! 3. `zone` answers for the names of the cluster. It is pure; `input` computes its records from Services and EndpointSlices.
 //! 4. `forward` sends a query for any other name to other resolvers, and `cache` keeps their replies.
 //!
-//! `upstreams`, `settings` and `custom` say which resolvers these are, and `silence` notices that they do not respond. `counts` has
-//! the metrics.
+//! `upstreams`, `settings` and `custom` say which resolvers these are, `silence` notices that they do not respond, and `loops`
+//! that they send queries back. `counts` has the metrics.
 //!
 //! Upstream: `github.com/coredns/coredns/plugin/kubernetes`.
 
@@ -19,6 +19,7 @@ mod counts;
 mod custom;
 mod forward;
 mod input;
+mod loops;
 mod message;
 mod server;
 mod settings;

@@ -36,6 +36,8 @@ pub enum NetworkProblem {
     NameserversSilent,
     /// The host has no nameserver.
     NameserversMissing,
+    /// A nameserver sends queries back to the resolver of the node.
+    NameserverLoop,
     /// The ingress proxy cannot listen on a port.
     IngressPort,
     /// The addresses of the load balancer's pool cannot be held.

@@ -1,4 +1,4 @@
-//! Keeps the replies of other resolvers, also those that deny a name (RFC 2308).
+//! Keeps the replies of other resolvers, also those that deny a name or report a failure (RFC 2308).
 //!
 //! Upstream: `github.com/coredns/coredns/plugin/cache`.
 
@@ -6,17 +6,20 @@ use std::collections::HashMap;
 use std::net::IpAddr;
 
 use hickory_proto::op::{Message, ResponseCode};
-use hickory_proto::rr::{Name, RData, Record, RecordType};
+use hickory_proto::rr::{DNSClass, Name, RData, Record, RecordType};
 use tokio::time::Instant;
 
 /// How long a reply is kept at most, in seconds, as in kubeadm's CoreDNS configuration.
 const TTL_MAX: u32 = 30;
+/// How long a reply is kept at least, and how long a failure is kept, as in CoreDNS.
+const TTL_MIN: u32 = 5;
 /// Entries of one generation. Two generations exist, as CoreDNS has two caches of this size.
 const ENTRIES_MAX: usize = 10_000;
-const REPLY_BYTES_MAX: usize = 1232;
+/// A larger reply counts as several entries, so a generation has at most 12 MB of replies.
+const ENTRY_BYTES: usize = 1232;
 
-/// The name, which is compared without case, the type, and the flags that change a reply.
-type ReplyKey = (Name, RecordType, [bool; 3]);
+/// The name, which is compared without case, the type, the class, and the flags that change a reply.
+type ReplyKey = (Name, RecordType, DNSClass, [bool; 3]);
 
 /// The newer generation replaces the older one when all replies in that have expired, so no client can displace a valid one.
 #[derive(Debug, Default)]
@@ -26,6 +29,8 @@ pub struct DnsCache {
     began: Option<Instant>,
     /// The number of entries that each client has added to it.
     added: HashMap<IpAddr, usize>,
+    /// The sum of these numbers.
+    used: usize,
 }
 
 #[derive(Debug)]
@@ -42,6 +47,7 @@ fn key(query: &Message) -> Option<ReplyKey> {
     Some((
         asked.name.clone(),
         asked.query_type,
+        asked.query_class,
         [
             wants_signatures,
             query.metadata.checking_disabled,
@@ -73,21 +79,13 @@ impl DnsCache {
         let mut reply = super::message::failure(query, stored.metadata.response_code);
 
         reply.metadata.authentic_data =
-            stored.metadata.authentic_data && (query.metadata.authentic_data || key.2[0]);
+            stored.metadata.authentic_data && (query.metadata.authentic_data || key.3[0]);
 
         reply.answers = stored.answers;
         reply.authorities = stored.authorities;
         reply.additionals = stored.additionals;
 
-        for record in reply
-            .answers
-            .iter_mut()
-            .chain(&mut reply.authorities)
-            .chain(&mut reply.additionals)
-        {
-            record.ttl = left;
-        }
-
+        set_ttl(&mut reply, left);
         Some(reply)
     }
 
@@ -96,30 +94,16 @@ impl DnsCache {
     pub fn put(&mut self, client: IpAddr, query: &Message, bytes: &[u8]) -> Option<()> {
         let reply = Message::from_vec(bytes).ok()?;
 
-        let is_final = matches!(
-            reply.metadata.response_code,
-            ResponseCode::NoError | ResponseCode::NXDomain
-        );
-
-        if !is_final
-            || reply.metadata.truncation
-            || reply.queries != query.queries
-            || bytes.len() > REPLY_BYTES_MAX
-        {
+        if reply.metadata.truncation || reply.queries != query.queries {
             return None;
         }
 
-        let denial = |record: &Record| match &record.data {
-            RData::SOA(soa) => Some(soa.minimum.min(record.ttl)),
-            _ => None,
-        };
+        // An unusual query may have caused the failure, which the other clients must not get.
+        if reply.metadata.response_code == ResponseCode::ServFail && !is_plain(query) {
+            return None;
+        }
 
-        let ttl = reply
-            .answers
-            .iter()
-            .map(|record| record.ttl)
-            .chain(reply.authorities.iter().filter_map(denial))
-            .min()?;
+        let ttl = lifetime(&reply)?;
 
         if self
             .began
@@ -128,19 +112,24 @@ impl DnsCache {
             self.generations[1] = std::mem::take(&mut self.generations[0]);
             self.began = Some(Instant::now());
             self.added = HashMap::new();
+            self.used = 0;
         }
 
         let key = key(query)?;
         let newer = &mut self.generations[0];
 
-        if !newer.contains_key(&key) {
-            let added = self.added.get(&client).copied().unwrap_or(0);
+        let replaced = newer.get(&key).map_or(0, |entry| entries_of(&entry.reply));
+        let needed = entries_of(bytes).saturating_sub(replaced);
 
-            if added >= ENTRIES_MAX - newer.len() {
+        if needed > 0 {
+            let added = self.added.get(&client).copied().unwrap_or(0) + needed;
+
+            if added > ENTRIES_MAX - self.used {
                 return None;
             }
 
-            self.added.insert(client, added + 1);
+            self.added.insert(client, added);
+            self.used += needed;
         }
 
         newer.insert(
@@ -148,10 +137,55 @@ impl DnsCache {
             CachedReply {
                 reply: bytes.into(),
                 stored: Instant::now(),
-                ttl: ttl.min(TTL_MAX),
+                ttl,
             },
         );
 
         Some(())
     }
+}
+
+/// Gives all records of a reply the time for which the cache keeps it.
+pub fn limit_ttl(reply: &mut Message) {
+    let ttl = lifetime(reply).unwrap_or(TTL_MIN);
+    set_ttl(reply, ttl);
+}
+
+/// The seconds for which a reply is kept. `None` for a refusal, and for a denial that does not say how long it is valid.
+fn lifetime(reply: &Message) -> Option<u32> {
+    let denial = |record: &Record| match &record.data {
+        RData::SOA(soa) => Some(soa.minimum.min(record.ttl)),
+        _ => None,
+    };
+
+    match reply.metadata.response_code {
+        ResponseCode::ServFail => Some(TTL_MIN),
+        ResponseCode::NoError | ResponseCode::NXDomain => {
+            let answers = reply.answers.iter().map(|record| record.ttl);
+            let least = answers.chain(reply.authorities.iter().filter_map(denial)).min()?;
+            Some(least.clamp(TTL_MIN, TTL_MAX))
+        }
+        _ => None,
+    }
+}
+
+fn set_ttl(reply: &mut Message, ttl: u32) {
+    let sections = [&mut reply.answers, &mut reply.authorities, &mut reply.additionals];
+
+    for record in sections.into_iter().flatten() {
+        record.ttl = ttl;
+    }
+}
+
+/// Whether a query has only its question, as those of the C library and of Go.
+fn is_plain(query: &Message) -> bool {
+    let has_options = query
+        .edns
+        .as_ref()
+        .is_some_and(|edns| !edns.options().options.is_empty());
+    !has_options && query.all_sections().next().is_none() && query.signature.is_none()
+}
+
+fn entries_of(reply: &[u8]) -> usize {
+    reply.len().div_ceil(ENTRY_BYTES)
 }

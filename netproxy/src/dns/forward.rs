@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -13,6 +14,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::Instant;
 
+use super::counts::DnsMetrics;
 use super::custom::CustomCorefile;
 
 /// How long to wait for the reply of one resolver.
@@ -90,13 +92,27 @@ impl DnsRoutes {
         self.resolvers.iter().any(|(_, known)| known == servers)
     }
 
+    /// Whether this is a resolver of any domain.
+    pub(super) fn has_server(&self, server: SocketAddr) -> bool {
+        self.resolvers
+            .iter()
+            .any(|(_, servers)| servers.contains(&server))
+    }
+
     /// The resolvers of the longest domain that contains a name.
     pub fn of(&self, name: &Name) -> Option<Vec<SocketAddr>> {
-        let containing = self.resolvers.iter().filter(|(domain, _)| domain.zone_of(name));
+        self.route_of(name).map(|(_, servers)| servers.clone())
+    }
 
-        containing
-            .max_by_key(|(domain, _)| domain.num_labels())
-            .map(|(_, servers)| servers.clone())
+    /// That domain, or else the root.
+    pub(super) fn domain_of(&self, name: &Name) -> Name {
+        self.route_of(name)
+            .map_or_else(Name::root, |(domain, _)| domain.clone())
+    }
+
+    fn route_of(&self, name: &Name) -> Option<&(Name, Vec<SocketAddr>)> {
+        let containing = self.resolvers.iter().filter(|(domain, _)| domain.zone_of(name));
+        containing.max_by_key(|(domain, _)| domain.num_labels())
     }
 }
 
@@ -106,7 +122,13 @@ pub struct DnsForwarder(Mutex<BTreeMap<SocketAddr, Instant>>);
 
 impl DnsForwarder {
     /// Returns the first reply of `servers`. Those that have failed recently are asked last.
-    pub async fn ask(&self, servers: &[SocketAddr], query: &[u8], datagram: bool) -> Option<Vec<u8>> {
+    pub async fn ask(
+        &self,
+        counts: &DnsMetrics,
+        servers: &[SocketAddr],
+        query: &[u8],
+        datagram: bool,
+    ) -> Option<Vec<u8>> {
         // All pods share the cache, so a client must not know the id that a forged reply would need.
         let id = std::hash::BuildHasher::hash_one(&std::hash::RandomState::new(), 0).to_ne_bytes();
         let sent = [&id[..2], &query[2..]].concat();
@@ -118,7 +140,11 @@ impl DnsForwarder {
                 break;
             }
 
-            if let Some(mut reply) = exchange(*server, &sent, datagram).await {
+            let asked = Instant::now();
+            let reply = exchange(*server, &sent, datagram).await;
+            counts.exchanged(*server, reply.as_deref(), asked.elapsed());
+
+            if let Some(mut reply) = reply {
                 self.failures().remove(server);
                 reply[..2].copy_from_slice(&query[..2]);
                 return Some(reply);
@@ -127,6 +153,7 @@ impl DnsForwarder {
             self.failures().insert(*server, Instant::now());
         }
 
+        counts.all_failed.fetch_add(1, Relaxed);
         None
     }
 

@@ -191,6 +191,29 @@ fn add_records(
     }
 }
 
+/// Varies the order of addresses and mail servers in the reply of another resolver, as [`add_records`] does for the zone.
+pub fn rotate(reply: &mut Message) {
+    let is_one_set =
+        |one: &Record, next: &Record| one.record_type() == next.record_type() && one.name == next.name;
+
+    for records in reply.answers.chunk_by_mut(is_one_set) {
+        if matches!(
+            records[0].record_type(),
+            RecordType::A | RecordType::AAAA | RecordType::MX
+        ) {
+            let first = usize::from(reply.metadata.id) % records.len();
+            records.rotate_left(first);
+        }
+    }
+}
+
+/// Whether the header of a reply says SERVFAIL.
+pub fn is_server_failure(reply: &[u8]) -> bool {
+    reply
+        .get(3)
+        .is_some_and(|flags| flags & 15 == ResponseCode::ServFail.low())
+}
+
 /// Returns a reply without records.
 pub fn failure(query: &Message, code: ResponseCode) -> Message {
     let mut reply = Message::response(query.metadata.id, query.metadata.op_code);
@@ -313,7 +336,7 @@ fn authority(zone: &DnsZone) -> Option<Record> {
     let domain = name(zone.domain())?;
     let server = name(&zone.server_name())?;
     let contact = name(&format!("hostmaster.{}", zone.domain()))?;
-    let soa = SOA::new(server, contact, 1, 7200, 1800, 86_400, TTL);
+    let soa = SOA::new(server, contact, zone.serial(), 7200, 1800, 86_400, TTL);
     Some(Record::from_rdata(domain, TTL, RData::SOA(soa)))
 }
 

@@ -4,7 +4,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, PoisonError, RwLock};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use futures::FutureExt as _;
 use hickory_proto::op::{Message, ResponseCode};
@@ -15,10 +15,11 @@ use tokio::net::{TcpListener, UdpSocket};
 use tokio_util::sync::CancellationToken;
 
 use super::backlog::QueryBacklog;
-use super::cache::DnsCache;
+use super::cache::{self, DnsCache};
 use super::clients::AllowedClients;
 use super::counts::DnsMetrics;
 use super::forward::{DnsForwarder, DnsRoutes, PACKET_MAX};
+use super::loops::LoopDetector;
 use super::message::{self, QueryOutcome};
 use super::silence::NameserverHealth;
 use super::zone::DnsZone;
@@ -47,6 +48,7 @@ pub struct DnsResolver {
     cache: RwLock<DnsCache>,
     forwarder: DnsForwarder,
     silence: NameserverHealth,
+    loops: LoopDetector,
     forwarding: CapacityPool,
     /// The clients over TCP take turns at the zone, whose largest replies take milliseconds.
     answering: FairSemaphore,
@@ -115,6 +117,7 @@ impl DnsResolver {
             cache: RwLock::default(),
             forwarder: DnsForwarder::default(),
             silence: NameserverHealth::default(),
+            loops: LoopDetector::default(),
             forwarding: CapacityPool::new(usize::MAX, share_of_files(QUERIES_MAX, 4)),
             answering: FairSemaphore::new(1, 1),
             counts: Arc::default(),
@@ -142,6 +145,10 @@ impl DnsResolver {
         self.silence
             .retain(|servers| routes.has(servers) || (!has_root && servers == upstreams));
 
+        self.loops.clear();
+        self.counts
+            .retain_resolvers(|server| routes.has_server(server) || upstreams.contains(&server));
+
         *self.routes.write().unwrap_or_else(PoisonError::into_inner) = routes;
         *self.cache.write().unwrap_or_else(PoisonError::into_inner) = DnsCache::default();
     }
@@ -155,7 +162,11 @@ impl DnsResolver {
 
     /// Updates the zone.
     pub fn update(&self, update: impl FnOnce(&mut DnsZone)) {
-        update(&mut self.zone.write().unwrap_or_else(PoisonError::into_inner));
+        let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+        let mut zone = self.zone.write().unwrap_or_else(PoisonError::into_inner);
+
+        update(&mut zone);
+        zone.note_change(u32::try_from(now).unwrap_or(u32::MAX));
     }
 
     /// Declares that all existing Services and EndpointSlices are in the zone.
@@ -178,9 +189,9 @@ impl DnsResolver {
         self.route(routes);
     }
 
-    /// Reports nameservers that do not respond, for as long as it is polled.
+    /// Reports nameservers that do not respond or that send queries back, for as long as it is polled.
     pub(crate) async fn watch_nameservers(&self) {
-        self.silence.watch().await;
+        futures::future::join(self.silence.watch(), self.loops.watch()).await;
     }
 
     /// A query that causes a panic gets no reply.
@@ -222,7 +233,8 @@ impl DnsResolver {
             outcome => self.complete(client, outcome, query, datagram).await,
         }?;
 
-        self.counts.answered(&reply, client, datagram, began.elapsed());
+        self.counts
+            .answered(query, &reply, client, datagram, began.elapsed());
         Some(reply)
     }
 
@@ -317,41 +329,35 @@ impl DnsResolver {
         encoded: &[u8],
         datagram: bool,
     ) -> Option<Vec<u8>> {
+        let name = &query.queries.first()?.name;
+
+        if self.loops.catch_probe(name) {
+            let denial = message::failure(query, ResponseCode::NXDomain);
+            return bytes(message::encoded(denial, query, datagram));
+        }
+
         let cached = self
             .cache
             .read()
             .unwrap_or_else(PoisonError::into_inner)
             .get(query);
 
-        if let Some(reply) = cached {
-            self.counts.hits[usize::from(reply.answers.is_empty())].fetch_add(1, Relaxed);
-            return bytes(message::encoded(reply, query, datagram));
-        }
+        let reply = match cached {
+            Some(mut reply) => {
+                self.counts.hits[usize::from(reply.answers.is_empty())].fetch_add(1, Relaxed);
+                message::rotate(&mut reply);
+                reply.to_vec().ok()?
+            }
+            None => {
+                let reply = self.ask(client, name, encoded, datagram).await?;
+                let reply = adjusted(&reply).unwrap_or(reply);
 
-        let hold = self.forwarding.enter(client, None);
-        hold.take_slot();
-        let servers = self.resolvers_of(&query.queries.first()?.name);
-
-        let asking = async {
-            self.counts.misses.fetch_add(1, Relaxed);
-            Box::pin(self.forwarder.ask(&servers, encoded, datagram)).await
+                let mut cache = self.cache.write().unwrap_or_else(PoisonError::into_inner);
+                cache.put(client, query, &reply);
+                self.counts.entries.store(cache.count() as u64, Relaxed);
+                reply
+            }
         };
-
-        let Some(reply) = hold.eviction().run_until_cancelled(asking).await else {
-            self.counts.rejects.fetch_add(1, Relaxed);
-            return None;
-        };
-
-        // The settings may have changed while the query waited.
-        if self.resolvers_of(&query.queries.first()?.name) == servers {
-            self.silence.note(&servers, reply.is_some());
-        }
-
-        let reply = reply?;
-        let mut cache = self.cache.write().unwrap_or_else(PoisonError::into_inner);
-        cache.put(client, query, &reply);
-        self.counts.entries.store(cache.count() as u64, Relaxed);
-        drop(cache);
 
         // A reply that fills the buffer may have lost its end.
         let fits = reply.len() <= usize::from(query.max_payload()) && reply.len() < PACKET_MAX;
@@ -362,6 +368,59 @@ impl DnsResolver {
             bytes(message::shortened(&reply, query))
         }
     }
+
+    /// Returns the reply of the resolvers of a name, as they have sent it.
+    async fn ask(&self, client: IpAddr, name: &Name, query: &[u8], datagram: bool) -> Option<Vec<u8>> {
+        let servers = self.resolvers_of(name);
+        let domain = self
+            .routes
+            .read()
+            .unwrap_or_else(PoisonError::into_inner)
+            .domain_of(name);
+        let usable = self.loops.usable(&domain, &servers);
+
+        if usable.is_empty() {
+            return None;
+        }
+
+        let hold = self.forwarding.enter(client, None);
+        hold.take_slot();
+
+        let asking = async {
+            self.counts.misses.fetch_add(1, Relaxed);
+            Box::pin(self.forwarder.ask(&self.counts, &usable, query, datagram)).await
+        };
+
+        let Some(reply) = hold.eviction().run_until_cancelled(asking).await else {
+            self.counts.rejects.fetch_add(1, Relaxed);
+            return None;
+        };
+
+        // The settings may have changed while the query waited.
+        if self.resolvers_of(name) == servers {
+            self.silence.note(&servers, reply.is_some());
+
+            if reply.as_deref().is_none_or(message::is_server_failure) {
+                self.loops.suspect(&domain, &usable);
+            }
+        }
+
+        reply
+    }
+}
+
+/// Limits the TTLs in the reply of another resolver, and varies the order of its records. `None` if it has to stay as it is,
+/// because it is signed or cannot be decoded.
+fn adjusted(reply: &[u8]) -> Option<Vec<u8>> {
+    let mut reply = Message::from_vec(reply).ok()?;
+
+    if reply.signature.is_some() {
+        return None;
+    }
+
+    cache::limit_ttl(&mut reply);
+    message::rotate(&mut reply);
+    reply.to_vec().ok()
 }
 
 fn bytes(outcome: QueryOutcome) -> Option<Vec<u8>> {

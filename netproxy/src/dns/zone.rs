@@ -103,6 +103,8 @@ pub struct DnsZone {
     servers: Vec<IpAddr>,
     /// Whether all existing Services and EndpointSlices have been added.
     is_complete: bool,
+    /// When the zone has last changed, in seconds since 1970.
+    serial: u32,
     namespaces: BTreeSet<String>,
     services: BTreeMap<ServiceId, ServiceRecords>,
     endpoints: BTreeMap<ServiceId, BTreeMap<String, Vec<EndpointRecord>>>,
@@ -132,6 +134,7 @@ impl DnsZone {
             domain: domain.trim_end_matches('.').to_ascii_lowercase(),
             servers: Vec::new(),
             is_complete: true,
+            serial: 1,
             namespaces: BTreeSet::new(),
             services: BTreeMap::new(),
             endpoints: BTreeMap::new(),
@@ -161,6 +164,16 @@ impl DnsZone {
     /// The cluster's domain.
     pub fn domain(&self) -> &str {
         &self.domain
+    }
+
+    /// The serial number of the SOA record.
+    pub fn serial(&self) -> u32 {
+        self.serial
+    }
+
+    /// Records the time of a change, in seconds since 1970. The serial number does not follow a clock that is set back.
+    pub fn note_change(&mut self, seconds: u32) {
+        self.serial = self.serial.max(seconds);
     }
 
     /// Adds or removes a namespace. One with Services exists in any case.

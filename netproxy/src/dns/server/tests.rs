@@ -1,7 +1,7 @@
 //! Sends queries to a resolver on the loopback interface, which forwards them to a simple server.
 
 use hickory_proto::op::{Message, Query};
-use hickory_proto::rr::rdata::{SOA, TXT};
+use hickory_proto::rr::rdata::{CNAME, MX, SOA, TXT};
 use hickory_proto::rr::{Name, RData, Record, RecordType};
 
 use super::*;
@@ -57,17 +57,20 @@ async fn send(stream: &mut TcpStream, bytes: &[u8]) {
     stream.write_all(bytes).await.expect("sends");
 }
 
-/// Starts a resolver for `clients` and returns its address.
-async fn start(clients: AllowedClients) -> SocketAddr {
-    let sockets = loop {
+fn free_sockets() -> DnsSockets {
+    loop {
         // The port of the datagrams may be in use for streams.
         let free = std::net::UdpSocket::bind("127.0.0.1:0").and_then(|socket| socket.local_addr());
 
         if let Ok(sockets) = DnsSockets::bind(free.expect("an address")) {
-            break sockets;
+            return sockets;
         }
-    };
+    }
+}
 
+/// Starts a resolver for `clients` and returns its address.
+async fn start(clients: AllowedClients) -> SocketAddr {
+    let sockets = free_sockets();
     let address = sockets.udp.local_addr().expect("an address");
     let resolver = DnsResolver::new(DnsZone::new("cluster.local"), vec![outside().await]).only_for(clients);
     tokio::spawn(serve(Arc::new(resolver), sockets, CancellationToken::new()));
@@ -197,7 +200,7 @@ async fn a_rewritten_name_has_the_records_of_its_target() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn replies_and_denials_are_kept_for_their_time() {
+async fn replies_denials_and_failures_are_kept_for_their_time() {
     let [found, denied, failed] = ["a.example.", "b.example.", "c.example."]
         .map(|name| Message::from_vec(&query(name)).expect("decodes"));
 
@@ -210,7 +213,7 @@ async fn replies_and_denials_are_kept_for_their_time() {
         (&failed, ResponseCode::ServFail),
     ] {
         let mut denial = message::failure(query, code);
-        let soa = SOA::new(Name::root(), Name::root(), 1, 1, 1, 1, 5);
+        let soa = SOA::new(Name::root(), Name::root(), 1, 1, 1, 1, 8);
 
         denial
             .authorities
@@ -219,7 +222,12 @@ async fn replies_and_denials_are_kept_for_their_time() {
         cache.put(CLIENT, query, &denial.to_vec().expect("encodes"));
     }
 
-    for right in [[Some(1), Some(5), None], [None, Some(2), None], [None; 3]] {
+    for right in [
+        [Some(5), Some(8), Some(5)],
+        [Some(2), Some(5), Some(2)],
+        [None, Some(2), None],
+        [None; 3],
+    ] {
         let left = |query| {
             cache
                 .get(query)
@@ -399,4 +407,223 @@ fn other_nodes_may_ask_from_their_own_address_only_with_another_cni_plugin() {
     let foreign = crate::ForeignPods::outside(&[]);
     assert!(admitted(AllowedClients::Plugged(Vec::new(), foreign)));
     assert!(!admitted(AllowedClients::Local(Vec::new())));
+}
+
+/// Starts a server that sends what `answer` adds to an empty reply.
+async fn answering(answer: impl Fn(&mut Message) + Send + 'static) -> SocketAddr {
+    let socket = UdpSocket::bind("127.0.0.1:0").await.expect("binds");
+    let address = socket.local_addr().expect("an address");
+
+    tasks::spawn(async move {
+        let mut packet = vec![0; PACKET_MAX];
+
+        while let Ok((length, from)) = socket.recv_from(&mut packet).await {
+            let query = Message::from_vec(&packet[..length]).expect("decodes");
+            let mut reply = message::failure(&query, ResponseCode::NoError);
+            answer(&mut reply);
+
+            let reply = reply.to_vec().expect("encodes");
+            socket.send_to(&reply, from).await.expect("sends");
+        }
+    });
+
+    address
+}
+
+fn forwarding_to(servers: &[SocketAddr]) -> DnsResolver {
+    DnsResolver::new(DnsZone::new("cluster.local"), servers.to_vec())
+}
+
+fn decoded_query(name: &str) -> Message {
+    Message::from_vec(&query(name)).expect("decodes")
+}
+
+async fn resolve(resolver: &DnsResolver, query: &Message) -> Message {
+    let reply = resolver
+        .reply(&query.to_vec().expect("encodes"), CLIENT, true)
+        .await;
+    Message::from_vec(&reply.expect("a reply")).expect("decodes")
+}
+
+fn address_record(name: &Name, ttl: u32, last: u8) -> Record {
+    Record::from_rdata(
+        name.clone(),
+        ttl,
+        RData::A(std::net::Ipv4Addr::new(192, 0, 2, last).into()),
+    )
+}
+
+#[tokio::test]
+async fn the_ttl_of_a_forwarded_reply_is_between_five_and_thirty_seconds() {
+    for (given, right) in [([0, 0], 5), ([20, 3600], 20), ([3600, 86_400], 30)] {
+        let server = answering(move |reply| {
+            let name = reply.queries[0].name.clone();
+            reply.answers = given.map(|ttl| address_record(&name, ttl, 1)).into();
+        });
+
+        let reply = resolve(&forwarding_to(&[server.await]), &decoded_query("a.example.")).await;
+        let ttls: Vec<u32> = reply.answers.iter().map(|record| record.ttl).collect();
+
+        assert_eq!(ttls, [right; 2], "{given:?}");
+    }
+}
+
+#[tokio::test]
+async fn clients_get_the_records_of_outside_names_in_different_orders() {
+    let server = answering(|reply| {
+        let target = Name::from_ascii("target.example.").expect("a name");
+        let alias = Record::from_rdata(
+            reply.queries[0].name.clone(),
+            60,
+            RData::CNAME(CNAME(target.clone())),
+        );
+        let mail =
+            |preference| Record::from_rdata(target.clone(), 60, RData::MX(MX::new(preference, Name::root())));
+
+        reply.add_answer(alias);
+        reply.add_answers([1, 2, 3].map(|last| address_record(&target, 60, last)));
+        reply.add_answers([10, 20].map(mail));
+    });
+
+    let server = server.await;
+    let cached = forwarding_to(&[server]);
+
+    for (id, right) in [
+        (0, "192.0.2.1 192.0.2.2 192.0.2.3 10 . 20 ."),
+        (1, "192.0.2.2 192.0.2.3 192.0.2.1 20 . 10 ."),
+        (2, "192.0.2.3 192.0.2.1 192.0.2.2 10 . 20 ."),
+    ] {
+        let mut asked = decoded_query("a.example.");
+        asked.metadata.id = id;
+
+        for resolver in [&cached, &forwarding_to(&[server])] {
+            let reply = resolve(resolver, &asked).await.to_vec().expect("encodes");
+            assert_eq!(shown(&reply), format!("NoError target.example. {right}"));
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_large_reply_is_kept_as_several_entries() {
+    let mut cache = DnsCache::default();
+
+    let mut put = |number: u32| {
+        let asked = decoded_query(&format!("n{number}."));
+        let mut large = message::failure(&asked, ResponseCode::NoError);
+        let text = TXT::try_new([&[b'x'; 250][..]; 240].into_iter()).expect("short texts");
+
+        large.add_answer(Record::from_rdata(
+            asked.queries[0].name.clone(),
+            60,
+            RData::TXT(text),
+        ));
+        cache.put(CLIENT, &asked, &large.to_vec().expect("encodes"))
+    };
+
+    // Each has the size of 49 entries, and one client gets 5,000.
+    assert_eq!((0..110).filter_map(&mut put).count(), 102);
+    assert!(cache.get(&decoded_query("n0.")).is_some());
+}
+
+#[test]
+fn the_failure_of_an_unusual_query_is_not_kept() {
+    let mut cache = DnsCache::default();
+    let mut asked = decoded_query("a.example.");
+    asked.additionals.push(address_record(&Name::root(), 1, 1));
+
+    let failure = message::failure(&asked, ResponseCode::ServFail);
+    cache.put(CLIENT, &asked, &failure.to_vec().expect("encodes"));
+
+    assert!(cache.get(&decoded_query("a.example.")).is_none());
+}
+
+#[tokio::test]
+async fn the_serial_number_is_the_time_of_the_last_change() {
+    let resolver = forwarding_to(&[]);
+
+    let serial = async || match &resolve(&resolver, &decoded_query("cluster.local."))
+        .await
+        .authorities[0]
+        .data
+    {
+        RData::SOA(soa) => soa.serial,
+        other => panic!("{other}"),
+    };
+
+    let first = serial().await;
+    resolver.update(|zone| zone.set_namespace("new", true));
+    assert!(serial().await > first);
+
+    // The clock is behind this change.
+    resolver.update(|zone| zone.note_change(u32::MAX));
+    assert_eq!(serial().await, u32::MAX);
+}
+
+#[tokio::test]
+async fn a_nameserver_that_sends_queries_back_is_left_out() {
+    let sockets = free_sockets();
+    let servers = [sockets.udp.local_addr().expect("an address"), outside().await];
+
+    let mut resolver = forwarding_to(&servers);
+    resolver.forwarding = CapacityPool::new(usize::MAX, 8);
+    let resolver = Arc::new(resolver);
+    tasks::spawn(serve(resolver.clone(), sockets, CancellationToken::new()));
+
+    let failed = resolve(&resolver, &decoded_query("a.example.")).await;
+    assert_eq!(failed.metadata.response_code, ResponseCode::ServFail);
+
+    let detected = async {
+        while resolver.loops.usable(&Name::root(), &servers) == servers {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+
+    tokio::select! {
+        () = resolver.watch_nameservers() => unreachable!("it never ends"),
+        () = detected => {}
+    }
+
+    let reply = resolver.reply(&query("b.example."), CLIENT, true).await;
+    assert_eq!(shown(&reply.expect("a reply")), "NoError udp");
+
+    let other_domain = Name::from_ascii("corp.example.").expect("a name");
+    assert_eq!(resolver.loops.usable(&other_domain, &servers), servers);
+}
+
+#[tokio::test]
+async fn metrics_show_sizes_and_each_resolver() {
+    // A socket that is connected elsewhere refuses queries at once.
+    let working = outside().await;
+    let refusing = UdpSocket::bind("127.0.0.1:0").await.expect("binds");
+    refusing.connect(working).await.expect("connects");
+    let closed = refusing.local_addr().expect("an address");
+
+    let resolver = forwarding_to(&[closed, working]);
+    resolve(&resolver, &decoded_query("a.example.")).await;
+    resolver.forward_to(vec![closed]);
+    resolve(&resolver, &decoded_query("a.example.")).await;
+
+    let page = || {
+        let mut page = values::metrics::MetricsPage::default();
+        resolver.counts.write(&mut page);
+        page.into_string()
+    };
+
+    assert!(!page().contains(&working.to_string()), "it is no longer used");
+    resolver.forward_to(vec![closed, working]);
+    resolve(&resolver, &decoded_query("a.example.")).await;
+    let page = page();
+
+    for line in [
+        r#"coredns_dns_request_size_bytes_sum{server="dns://:53",zone=".",proto="udp"} 81"#.to_owned(),
+        r#"coredns_dns_response_size_bytes_bucket{server="dns://:53",zone=".",proto="udp",le="100"} 3"#
+            .to_owned(),
+        format!(
+            r#"coredns_proxy_request_duration_seconds_count{{proxy_name="forward",to="{working}",rcode="NOERROR"}} 1"#
+        ),
+        format!(r#"coredns_proxy_healthcheck_failures_total{{proxy_name="forward",to="{closed}"}} 3"#),
+        "coredns_forward_healthcheck_broken_total 1".to_owned(),
+    ] {
+        assert!(page.lines().any(|found| found == line), "{line} in {page}");
+    }
 }

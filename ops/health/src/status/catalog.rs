@@ -167,6 +167,7 @@ catalog! {
         NodeNameserversLost: Warning,
         NodeNameserversSilent: Info,
         NodeNameserversMissing: Info,
+        NodeNameserverLoop: Warning,
         NodeAddressShared: Warning,
         HostAddressLost: Warning,
         HostShrunk: Warning,

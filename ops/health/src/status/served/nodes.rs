@@ -314,6 +314,11 @@ fn of_trouble(about: FindingObject<'_>, trouble: NetworkProblem, detail: &str) -
             "resolves no names outside the cluster, because this file has no nameserver",
             "if pods need such names, give its host a nameserver, or set upstreamNameservers in the ConfigMap kube-dns",
         ),
+        NetworkProblem::NameserverLoop => (
+            FindingName::NodeNameserverLoop,
+            "gets its DNS queries back from a nameserver",
+            "let that nameserver forward only the cluster's domain to the cluster DNS, or name another one in the ConfigMap kube-dns",
+        ),
         NetworkProblem::IngressPort => (
             FindingName::NodeIngressPortTaken,
             "cannot listen on a port of the ingress proxy",
