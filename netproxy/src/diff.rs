@@ -28,6 +28,32 @@ pub struct FrontendChange {
 #[derive(Debug, Default)]
 pub struct AppliedFrontends {
     frontends: BTreeMap<(ServiceId, FrontendKey), Frontend>,
+    without_local: WithoutLocalBackends,
+}
+
+/// The number of frontends with the traffic policy `Local` whose backends are all on other nodes.
+#[derive(Debug, Default, Clone, Copy)]
+pub struct WithoutLocalBackends {
+    /// By `internalTrafficPolicy`.
+    pub internal: u64,
+    /// By `externalTrafficPolicy`.
+    pub external: u64,
+}
+
+impl WithoutLocalBackends {
+    fn replace(&mut self, old: Option<&Frontend>, new: Option<&Frontend>) {
+        let dropping = |backends: &FrontendBackends| u64::from(*backends == FrontendBackends::Drop);
+
+        if let Some(new) = new {
+            self.internal += dropping(&new.internal);
+            self.external += dropping(&new.outside);
+        }
+
+        if let Some(old) = old {
+            self.internal -= dropping(&old.internal);
+            self.external -= dropping(&old.outside);
+        }
+    }
 }
 
 impl AppliedFrontends {
@@ -91,6 +117,8 @@ impl AppliedFrontends {
             new,
         } in changes
         {
+            self.without_local.replace(old.as_ref(), new.as_ref());
+
             let recorded = match new {
                 Some(new) => self.frontends.insert((service, key), new),
                 None => self.frontends.remove(&(service, key)),
@@ -101,6 +129,11 @@ impl AppliedFrontends {
                 "a change starts from the frontend that the kernel has"
             );
         }
+    }
+
+    /// Counts the frontends that drop packets because of their traffic policy.
+    pub fn without_local_backends(&self) -> WithoutLocalBackends {
+        self.without_local
     }
 
     fn of(&self, service: &ServiceId) -> impl Iterator<Item = &Frontend> {
@@ -148,7 +181,7 @@ pub fn udp_backends<'a>(changes: impl IntoIterator<Item = &'a FrontendChange>) -
     new
 }
 
-/// Adds the addresses and the node port of a frontend for UDP, if they have backends.
+/// Adds the addresses and the node port of a frontend for UDP, if it has endpoints.
 fn add_targets(targets: &mut UdpBackends, frontend: Option<&Frontend>) {
     let Some(frontend) = frontend.filter(|frontend| frontend.port.protocol == Protocol::Udp) else {
         return;
@@ -161,6 +194,7 @@ fn add_targets(targets: &mut UdpBackends, frontend: Option<&Frontend>) {
         internal,
         outside,
         anywhere,
+        serving,
         ..
     } = frontend;
 
@@ -169,8 +203,10 @@ fn add_targets(targets: &mut UdpBackends, frontend: Option<&Frontend>) {
         (external, port.node_port, outside),
         (external, port.node_port, anywhere),
     ] {
-        let FrontendBackends::To(backends) = backends else {
-            continue;
+        let backends = match backends {
+            FrontendBackends::To(backends) => backends.as_slice(),
+            FrontendBackends::Drop => &[],
+            FrontendBackends::Reject => continue,
         };
 
         let addresses = addresses
@@ -180,7 +216,10 @@ fn add_targets(targets: &mut UdpBackends, frontend: Option<&Frontend>) {
         let node_port = node_port.map(|port| UdpTarget::NodePort(frontend.family, port));
 
         for target in addresses.chain(node_port) {
-            targets.entry(target).or_default().extend(backends);
+            targets
+                .entry(target)
+                .or_default()
+                .extend(backends.iter().chain(serving));
         }
     }
 }

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
@@ -19,15 +20,12 @@ use tokio_util::task::AbortOnDropHandle;
 use values::http_date::dated;
 use values::metrics::MetricsPage;
 
+use crate::description::{PATHS, ProxyDescription};
+use crate::events::{PortPurpose, ProxyEvents};
 use crate::listen;
-use crate::metrics::ProxyMetrics;
-use crate::mode::ProxyMode;
+use crate::metrics::{HealthPath, ProxyMetrics};
 use crate::model::{OpenRanges, ServiceId};
 
-/// The port of `/healthz` and `/livez`, at all addresses.
-pub const HEALTH_PORT: u16 = 10_256;
-/// The port of `/metrics` and `/proxyMode`, for this host only.
-const METRICS_PORT: u16 = 10_249;
 const CONNECTIONS_MAX: usize = 128;
 const CONNECTION_TIME_MAX: Duration = Duration::from_secs(5);
 const HEAD_BYTES_MAX: usize = 32 << 10;
@@ -40,6 +38,7 @@ pub struct HealthServers {
     /// Where the ports of Services answer.
     node_ports: OpenRanges,
     metrics: ProxyMetrics,
+    events: ProxyEvents,
     is_leaving: Arc<AtomicBool>,
     services: BTreeMap<ServiceId, HealthCheckServer>,
     _own: [AbortOnDropHandle<()>; 2],
@@ -51,37 +50,45 @@ struct HealthCheckServer {
     _serving: AbortOnDropHandle<()>,
 }
 
+/// A port with its pages.
+#[derive(Clone)]
+struct PagePort {
+    address: SocketAddr,
+    /// The addresses of the host at which it answers.
+    ranges: OpenRanges,
+    purpose: PortPurpose,
+    pages: PageLookup,
+}
+
 impl HealthServers {
     /// Opens the ports of the proxy itself.
-    pub fn serve(mode: ProxyMode, node_ports: OpenRanges, metrics: ProxyMetrics) -> Self {
+    pub(crate) fn serve(proxy: ProxyDescription, metrics: ProxyMetrics, events: ProxyEvents) -> Self {
         let is_leaving = Arc::new(AtomicBool::new(false));
         let leaving = is_leaving.clone();
         let synced = metrics.clone();
         let counted = metrics.clone();
-        let health = move |path: &str| proxy_health(&synced, leaving.load(Relaxed), path);
+        let node_ports = proxy.node_ports.clone();
 
-        let own = move |path: &str| match path {
-            "/metrics" => {
-                let mut page = MetricsPage::default();
-                counted.write(&mut page);
-                text(StatusCode::OK, page.into_string())
-            }
-            "/proxyMode" => text(StatusCode::OK, mode.to_string()),
-            "/healthz" => text(StatusCode::OK, "ok".to_owned()),
-            _ => text(
-                StatusCode::NOT_FOUND,
-                "this port has /metrics, /proxyMode and /healthz\n".to_owned(),
-            ),
+        let health_port = PagePort {
+            address: proxy.settings.health_address,
+            ranges: OpenRanges::default(),
+            purpose: PortPurpose::Health,
+            pages: Arc::new(move |path: &str| proxy_health(&synced, leaving.load(Relaxed), path)),
         };
 
-        let own = [
-            serve(HEALTH_PORT, Some(OpenRanges::default()), Arc::new(health)),
-            serve(METRICS_PORT, None, Arc::new(own)),
-        ];
+        let metrics_port = PagePort {
+            address: proxy.settings.metrics_address,
+            ranges: OpenRanges::default(),
+            purpose: PortPurpose::Metrics,
+            pages: Arc::new(move |path: &str| proxy_page(&proxy, &counted, path)),
+        };
+
+        let own = [health_port, metrics_port].map(|port| serve(port, events.clone()));
 
         Self {
             node_ports,
             metrics,
+            events,
             is_leaving,
             services: BTreeMap::new(),
             _own: own,
@@ -93,7 +100,7 @@ impl HealthServers {
     }
 
     /// Sets the health check node port of a Service, and the number of its ready backends on this node.
-    pub fn set(&mut self, id: &ServiceId, port: Option<u16>, count: usize) {
+    pub fn set(&mut self, id: &ServiceId, uid: &str, port: Option<u16>, count: usize) {
         let Some(port) = port else {
             return drop(self.services.remove(id));
         };
@@ -109,7 +116,7 @@ impl HealthServers {
 
         let page = move |_: &str| {
             let count = current.load(Relaxed);
-            let (is_healthy, _) = metrics.last_sync();
+            let is_healthy = metrics.is_healthy();
 
             let body =
                 json!({"service": service, "localEndpoints": count, "serviceProxyHealthy": is_healthy});
@@ -123,30 +130,59 @@ impl HealthServers {
             response
         };
 
+        let opened = PagePort {
+            address: (Ipv4Addr::UNSPECIFIED, port).into(),
+            ranges: self.node_ports.clone(),
+            purpose: PortPurpose::Service(id.clone(), uid.to_owned()),
+            pages: Arc::new(page),
+        };
+
         self.services.insert(
             id.clone(),
             HealthCheckServer {
                 port,
                 backends,
-                _serving: serve(port, Some(self.node_ports.clone()), Arc::new(page)),
+                _serving: serve(opened, self.events.clone()),
             },
         );
     }
 }
 
 fn proxy_health(metrics: &ProxyMetrics, is_leaving: bool, path: &str) -> Response<String> {
-    let (is_healthy, at) = metrics.last_sync();
-    let at = Timestamp::from_second(at.cast_signed()).unwrap_or_default();
+    let is_healthy = metrics.is_healthy();
+    let at = Timestamp::from_second(metrics.synced_at().cast_signed()).unwrap_or_default();
     let is_eligible = !is_leaving;
     let body = json!({"lastUpdated": at, "currentTime": Timestamp::now(), "healthy": is_healthy, "nodeEligible": is_eligible});
 
+    let (path, has_passed) = match path {
+        "/healthz" => (HealthPath::Healthz, is_healthy && is_eligible),
+        "/livez" => (HealthPath::Livez, is_healthy),
+        _ => {
+            return text(
+                StatusCode::NOT_FOUND,
+                "this port has /healthz and /livez\n".to_owned(),
+            );
+        }
+    };
+
+    metrics.count_check(path, has_passed);
+    verdict(has_passed, &body)
+}
+
+/// The pages of the metrics port.
+fn proxy_page(proxy: &ProxyDescription, metrics: &ProxyMetrics, path: &str) -> Response<String> {
     match path {
-        "/healthz" => verdict(is_healthy && is_eligible, &body),
-        "/livez" => verdict(is_healthy, &body),
-        _ => text(
-            StatusCode::NOT_FOUND,
-            "this port has /healthz and /livez\n".to_owned(),
-        ),
+        "/metrics" => {
+            let mut page = MetricsPage::default();
+            metrics.write(&mut page);
+            text(StatusCode::OK, page.into_string())
+        }
+        "/proxyMode" => text(StatusCode::OK, proxy.mode.to_string()),
+        "/healthz" => text(StatusCode::OK, "ok".to_owned()),
+        "/configz" => verdict(true, &proxy.configuration()),
+        "/flagz" => text(StatusCode::OK, proxy.flags()),
+        "/statusz" => text(StatusCode::OK, proxy.status(Timestamp::now())),
+        _ => text(StatusCode::NOT_FOUND, format!("this port has {PATHS}\n")),
     }
 }
 
@@ -176,9 +212,8 @@ fn verdict(is_healthy: bool, body: &Value) -> Response<String> {
 }
 
 /// Uses hyper directly, because `axum::serve` limits neither the number of connections nor their duration.
-/// Without `public`, the port is for this host only.
-fn serve(port: u16, public: Option<OpenRanges>, pages: PageLookup) -> AbortOnDropHandle<()> {
-    let start = move || accept(port, public.clone(), pages.clone());
+fn serve(port: PagePort, events: ProxyEvents) -> AbortOnDropHandle<()> {
+    let start = move || accept(port.clone(), events.clone());
 
     AbortOnDropHandle::new(tasks::spawn(controller_runtime::panics::retrying(
         "health-checks",
@@ -186,14 +221,14 @@ fn serve(port: u16, public: Option<OpenRanges>, pages: PageLookup) -> AbortOnDro
     )))
 }
 
-async fn accept(port: u16, public: Option<OpenRanges>, pages: PageLookup) {
-    let listener = listen::on(port, public.is_some(), "health checks").await;
-    let ranges = public.unwrap_or_default();
+async fn accept(port: PagePort, events: ProxyEvents) {
+    let report = |error: &std::io::Error| events.port_failed(&port.purpose, port.address, error);
+    let listener = listen::at(port.address, "health checks and metrics", report).await;
     let connections = ConnectionTracker::public("health checks", CONNECTIONS_MAX);
 
     loop {
-        let (stream, from) = listen::accept_within(&listener, &ranges).await;
-        let pages = pages.clone();
+        let (stream, from) = listen::accept_within(&listener, &port.ranges).await;
+        let pages = port.pages.clone();
 
         let Some(connection) = connections.admit(from.ip()) else {
             continue;

@@ -33,6 +33,8 @@ pub struct ProxyInputs {
     remarks: BTreeMap<(ServiceId, String), &'static str>,
     quarantine: Quarantine,
     changed: BTreeSet<ServiceId>,
+    /// The number of changes of slices that are not counted in the metrics yet.
+    slice_changes: u64,
     /// When the pods and Services changed that caused the changed slices.
     causes: Vec<SystemTime>,
     /// Changes from before this time are not measured: they waited for this proxy to start.
@@ -65,6 +67,7 @@ impl ProxyInputs {
             remarks: BTreeMap::new(),
             quarantine,
             changed: BTreeSet::new(),
+            slice_changes: 0,
             causes: Vec::new(),
             started: SystemTime::now(),
             is_complete: false,
@@ -161,6 +164,7 @@ impl ProxyInputs {
 
     /// Adds or replaces an EndpointSlice; `None` removes it. A slice without a Service counts as removed.
     pub fn set_slice(&mut self, key: &ObjectKey, slice: Option<&EndpointSlice>) {
+        self.slice_changes += 1;
         let cause = slice.and_then(cause).filter(|cause| *cause > self.started);
 
         self.causes
@@ -285,6 +289,11 @@ impl ProxyInputs {
     /// The Services whose frontends may have changed since the last call.
     pub fn take_changed(&mut self) -> BTreeSet<ServiceId> {
         std::mem::take(&mut self.changed)
+    }
+
+    /// The number of changes of EndpointSlices since the last call.
+    pub fn take_slice_changes(&mut self) -> u64 {
+        std::mem::take(&mut self.slice_changes)
     }
 
     /// How long ago the causes of the changes since the last call were.

@@ -1,6 +1,6 @@
 //! Listens on ports that other programs of the host may have.
 
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
@@ -11,35 +11,45 @@ use crate::model::OpenRanges;
 
 const RETRY: Duration = Duration::from_secs(1);
 
-/// Listens on a port at all addresses, or for this host only. Waits while the port is in use.
-pub async fn on(port: u16, is_public: bool, purpose: &str) -> TcpListener {
-    let mut is_reported = false;
+/// Listens on a port at all addresses. Waits while the port is in use.
+pub async fn on(port: u16, purpose: &str) -> TcpListener {
+    at((Ipv4Addr::UNSPECIFIED, port).into(), purpose, |_| {}).await
+}
+
+/// Listens at an address; an unspecified one stands for all of both families. Waits while that fails, and passes the first
+/// error to `report`.
+pub(crate) async fn at(address: SocketAddr, purpose: &str, report: impl FnOnce(&io::Error)) -> TcpListener {
+    let mut report = Some(report);
 
     loop {
-        let bound = match is_public {
-            false => TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await,
-            true => match TcpListener::bind((Ipv6Addr::UNSPECIFIED, port)).await {
-                // The kernel has no IPv6.
-                Err(error) if error.kind() != ErrorKind::AddrInUse => {
-                    TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).await
-                }
-                bound => bound,
-            },
-        };
-
-        match bound {
+        match bind(address).await {
             Ok(socket) => {
                 listener::widen_backlog(&socket);
                 return socket;
             }
-            Err(error) if !is_reported => {
-                tracing::warn!(port, purpose, %error, "cannot listen on a port, retrying")
+            Err(error) => {
+                if let Some(report) = report.take() {
+                    tracing::warn!(port = address.port(), purpose, %error, "cannot listen on a port, retrying");
+                    report(&error);
+                }
             }
-            Err(_) => {}
         }
 
-        is_reported = true;
         tokio::time::sleep(RETRY).await;
+    }
+}
+
+async fn bind(address: SocketAddr) -> io::Result<TcpListener> {
+    if !address.ip().is_unspecified() {
+        return TcpListener::bind(address).await;
+    }
+
+    match TcpListener::bind((Ipv6Addr::UNSPECIFIED, address.port())).await {
+        // The kernel has no IPv6.
+        Err(error) if error.kind() != ErrorKind::AddrInUse => {
+            TcpListener::bind((Ipv4Addr::UNSPECIFIED, address.port())).await
+        }
+        bound => bound,
     }
 }
 

@@ -28,7 +28,7 @@ pub use input::{
 };
 pub use limits::{limited, weight_of_slice};
 pub use openings::{BALANCER_ADDRESSES, BalancerAddress, NodeExposure, OpenRanges};
-pub use range::IpRange;
+pub use range::{IpRange, stored_address};
 pub use state::{ServiceExposure, ServiceModel};
 
 /// Debug builds check a whole structure after each change while it has at most this many entries. Beyond that, the checks would
@@ -192,6 +192,9 @@ pub struct Frontend {
     /// The backends for pods and this node at the external addresses and node ports, which `externalTrafficPolicy:
     /// Local` does not restrict.
     pub anywhere: FrontendBackends,
+    /// For UDP, the endpoints that still serve, whether they get new flows or not. A flow stays with such an endpoint, as a TCP
+    /// connection does.
+    pub serving: Vec<SocketAddr>,
     /// `externalTrafficPolicy: Local`: connections from outside keep their source address.
     pub external_local: bool,
 }

@@ -62,6 +62,9 @@ pub trait Proxier: Send {
 
     /// Returns the number of bytes that were sent to the kernel.
     fn sent_bytes(&self) -> u64;
+
+    /// Returns the number of UDP flows that were deleted from connection tracking since the last call.
+    fn take_deleted_flows(&mut self) -> u64;
 }
 
 /// Whether the kernel has exactly what a proxier recorded.

@@ -22,6 +22,7 @@ use self::sync::{ServiceProxy, SyncOutputs};
 use crate::balancer::{self, ServiceExposures};
 use crate::calico;
 use crate::compile::nftables::ClusterNetworks;
+use crate::description::ProxyDescription;
 use crate::dns::{self, AllowedClients, DnsResolver, DnsSockets, DnsZone};
 use crate::dns_fallback::DnsFallback;
 use crate::foreign::ForeignPods;
@@ -37,6 +38,7 @@ use crate::model::{
     ServiceModel, ServicePort,
 };
 use crate::proxier::{IpvsProxier, NftablesProxier};
+use crate::settings::{IpvsScheduler, ServiceProxySettings};
 use crate::watches::InputChanges;
 
 /// Pause before the next attempt after the kernel rejected a command.
@@ -73,6 +75,8 @@ pub struct ServiceProxyOptions {
     pub foreign_pods: Option<ForeignPods>,
     /// How Services are implemented.
     pub mode: ProxyMode,
+    /// What the flags of kube-proxy would set.
+    pub settings: ServiceProxySettings,
     /// The resolvers for names outside the cluster.
     pub upstreams: dns::DnsUpstreams,
     /// Where the proxy counts its work.
@@ -162,7 +166,16 @@ fn empty_state(options: &ServiceProxyOptions) -> ServiceModel {
     let mut state = ServiceModel::default();
     state.addresses.clone_from(&options.addresses);
     state.openings.clone_from(&options.openings);
-    state.set_reservations(options.reservations.clone());
+
+    let mut reservations = options.reservations.clone();
+
+    for address in [options.settings.health_address, options.settings.metrics_address] {
+        if !address.ip().is_loopback() {
+            reservations.ports.push((Protocol::Tcp, address.port()));
+        }
+    }
+
+    state.set_reservations(reservations);
 
     dns_frontends(options)
         .iter()
@@ -209,11 +222,10 @@ async fn proxy(
     let _announcing = AbortOnDropHandle::new(tasks::spawn(panics::retrying("load-balancer", announce)));
     let calico = (mode == ProxyMode::Ipvs).then(calico::report_egress_gap);
 
-    let serve_health =
-        || HealthServers::serve(mode, options.openings.ranges.clone(), options.metrics.clone());
-
     let outputs = SyncOutputs {
-        health: options.has_services.then(serve_health),
+        health: options
+            .has_services
+            .then(|| serve_health(options, mode, &reports)),
         exposures,
         reports,
     };
@@ -246,6 +258,23 @@ async fn proxy(
         Some(()) = OptionFuture::from(calico) => Ok(()),
         Some(()) = OptionFuture::from(pods) => Ok(()),
     }
+}
+
+/// Reports the start of the proxy, and opens its ports.
+fn serve_health(options: &ServiceProxyOptions, mode: ProxyMode, reports: &ServiceReporter) -> HealthServers {
+    let events = reports.events();
+    events.started(mode);
+
+    let description = ProxyDescription {
+        node: options.node.clone(),
+        mode,
+        pod_cidrs: options.pod_cidrs.clone(),
+        node_ports: options.openings.ranges.clone(),
+        settings: options.settings,
+        started: jiff::Timestamp::now(),
+    };
+
+    HealthServers::serve(description, options.metrics.clone(), events)
 }
 
 /// Lets other nodes answer DNS queries whenever this future does not run.
@@ -336,10 +365,16 @@ async fn open_proxier(options: &ServiceProxyOptions) -> io::Result<SelectedMode<
     }
 
     let has_slots = kernel::Nft.has_slots().await;
-    let (choice, reason) = mode::choose(options.mode, || IpvsProxier::open(networks(options, has_slots)))?;
+    let scheduler = options.settings.scheduler;
+    let open_ipvs = || IpvsProxier::open(networks(options, has_slots), scheduler);
+    let (choice, reason) = mode::choose(options.mode, open_ipvs)?;
     tracing::info!(requested = %options.mode, mode = %choice.mode(), reason, "selected proxy mode");
 
     if matches!(choice, SelectedMode::Nftables) {
+        if scheduler != IpvsScheduler::default() {
+            tracing::warn!(%scheduler, reason, "--ipvs-scheduler has no effect in nftables mode");
+        }
+
         match Ipvs::has_leftovers() {
             Ok(false) => {}
             Ok(true) => {
@@ -367,6 +402,7 @@ fn networks(options: &ServiceProxyOptions, has_slots: bool) -> Vec<ClusterNetwor
         has_slots,
         node_ports: options.openings.ranges.clone(),
         has_foreign_pods: options.foreign_pods.is_some(),
+        masquerades_all: options.settings.masquerades_all,
     });
 
     networks.collect()
@@ -400,6 +436,7 @@ fn dns_frontends(options: &ServiceProxyOptions) -> Vec<Frontend> {
         internal: backends.clone(),
         outside: backends.clone(),
         anywhere: backends.clone(),
+        serving: Vec::new(),
         external_local: false,
     };
 

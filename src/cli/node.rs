@@ -3,6 +3,7 @@
 //! Upstream: `cmd/kubelet/app/options`.
 
 pub(super) mod addressing;
+pub(super) mod proxy;
 
 use std::net::IpAddr;
 use std::path::Path;
@@ -34,6 +35,8 @@ pub(super) struct NodeFlags {
     node_ipv6: Option<std::net::Ipv6Addr>,
     #[command(flatten)]
     pub(super) addresses: addressing::AddressFlags,
+    #[command(flatten)]
+    proxy: proxy::ProxyFlags,
     /// Label of the Node object. May be given more than once.
     #[arg(long = "node-label", value_name = "KEY=VALUE")]
     labels: Vec<LabelFlag>,
@@ -143,6 +146,7 @@ impl NodeFlags {
             images: self.images.files(),
             pass_proxy: kontiki_host::install::proxy::pass_to_runtime,
             addressing: self.addresses.addressing(),
+            proxy: self.proxy.settings(),
             max_pods: self.max_pods,
             kubelet,
             reserved: ReservedResources {

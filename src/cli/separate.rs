@@ -83,6 +83,8 @@ pub(super) struct ProxyArgs {
     #[command(flatten)]
     ports: super::node::addressing::PortFlags,
     #[command(flatten)]
+    proxy: super::node::proxy::ProxyFlags,
+    #[command(flatten)]
     cluster: ClusterFlags,
 }
 
@@ -181,6 +183,7 @@ impl ProxyArgs {
             ipv6: self.node_ipv6,
             addressing: self.ports.addressing(),
             mode: self.proxy_mode,
+            settings: self.proxy.settings(),
             has_dns: self.dns,
             cluster: ClusterSettings::new(&RequestedSettings {
                 flags: self.cluster,

@@ -74,6 +74,8 @@ pub struct NodeProfile {
     pub pass_proxy: fn(&Path, &str),
     /// How the node is reached besides its own address.
     pub addressing: NodeAddressing,
+    /// Settings with the names of kube-proxy's flags.
+    pub proxy: netproxy::ServiceProxySettings,
 }
 
 impl Default for NodeProfile {
@@ -87,6 +89,7 @@ impl Default for NodeProfile {
             images: nodeagent::ImageFiles::default(),
             pass_proxy: |_, _| (),
             addressing: NodeAddressing::default(),
+            proxy: netproxy::ServiceProxySettings::default(),
         }
     }
 }
@@ -315,6 +318,7 @@ pub(super) fn spawn(
         pod_cidrs,
         foreign_pods,
         mode: node.proxy_mode,
+        settings: node.profile.proxy,
         upstreams: netproxy::dns::DnsUpstreams {
             file: resolv_conf,
             fixed: node.name_servers,

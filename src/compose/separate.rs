@@ -44,6 +44,7 @@ pub struct ProxyConfig {
     pub address: IpAddr,
     pub ipv6: Option<Ipv6Addr>,
     pub mode: netproxy::ProxyMode,
+    pub settings: netproxy::ServiceProxySettings,
     /// Whether it answers at the cluster's DNS address.
     pub has_dns: bool,
     pub cluster: ClusterSettings,
@@ -202,6 +203,7 @@ pub async fn proxy(api: KubeconfigClient, wanted: ProxyConfig) -> Result<(), Fai
         foreign_pods: None,
         node: wanted.node,
         mode: wanted.mode,
+        settings: wanted.settings,
         upstreams: netproxy::dns::DnsUpstreams::default(),
         metrics: netproxy::ProxyMetrics::default(),
         verdict: None,

@@ -189,7 +189,7 @@ async fn open_port(port: u16) -> tokio::net::TcpListener {
         return listener;
     }
 
-    let mut listening = std::pin::pin!(netproxy::listen::on(port, true, "ingress"));
+    let mut listening = std::pin::pin!(netproxy::listen::on(port, "ingress"));
 
     loop {
         match tokio::time::timeout(PORT_NOTED_EVERY, &mut listening).await {

@@ -15,12 +15,12 @@ use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior};
 
 use crate::compile::nftables::{FamilySyntax, syntax};
-use crate::health::HEALTH_PORT;
 use crate::kernel::{Nft, TableMonitor, settings};
 use crate::mode::ProxyMode;
 use crate::model::{IpFamily, IpRange, ServiceExposure, ServiceId};
 use crate::problems::{self, NetworkProblem};
 use crate::routes::NETWORKS;
+use crate::settings::HEALTH_PORT;
 use crate::views::{CacheGroup, NODES, Node};
 use crate::vip::VirtualIp;
 

@@ -10,7 +10,7 @@ use json_tree::Value;
 use super::pool::AddressPool;
 use super::sharing;
 use crate::model::{
-    BALANCER_CONDITION, INGRESS_NAMESPACE, IpFamily, KONTIKI_PORTS, SSH_PORT, WIREGUARD_PORT,
+    BALANCER_CONDITION, INGRESS_NAMESPACE, IpFamily, KONTIKI_PORTS, SSH_PORT, WIREGUARD_PORT, stored_address,
 };
 use crate::views::{Node, UntypedObject, items, port, text};
 
@@ -63,7 +63,7 @@ pub fn own_condition(service: &UntypedObject) -> Option<&Value> {
 pub fn present(service: &UntypedObject) -> impl Iterator<Item = IpAddr> {
     items(&service.status["loadBalancer"]["ingress"])
         .iter()
-        .filter_map(|entry| text(&entry["ip"]).parse().ok())
+        .filter_map(|entry| stored_address(text(&entry["ip"])))
 }
 
 /// Whether this load balancer is responsible. It leaves a Service whose addresses another one has written.
@@ -192,7 +192,7 @@ impl<'a> BalancerAllocations<'a> {
     }
 
     fn of_pool(&mut self, service: &'a UntypedObject, family: IpFamily) -> BalancerAssignment {
-        let wanted = text(&service.spec["loadBalancerIP"]).parse().ok();
+        let wanted = stored_address(text(&service.spec["loadBalancerIP"]));
 
         let address = match wanted.filter(|wanted| IpFamily::of(*wanted) == family) {
             Some(wanted) => self.obstacle(service, wanted).map_or(Ok(wanted), |why| {

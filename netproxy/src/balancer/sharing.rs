@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use crate::model::INGRESS_NAMESPACE;
+use crate::model::{INGRESS_NAMESPACE, stored_address};
 use crate::views::{UntypedObject, items, port, text};
 
 /// The annotations with a sharing key. Charts set those of MetalLB.
@@ -27,7 +27,7 @@ pub fn obstacle(service: &UntypedObject, holder: &UntypedObject, address: IpAddr
     let agree = match both.map(key) {
         [None, None] => both
             .iter()
-            .all(|one| text(&one.spec["loadBalancerIP"]).parse() == Ok(address)),
+            .all(|one| stored_address(text(&one.spec["loadBalancerIP"])) == Some(address)),
         [one, other] => one == other,
     };
 

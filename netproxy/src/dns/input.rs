@@ -7,7 +7,7 @@ use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 
 use super::zone::{EndpointRecord, ServiceRecords};
-use crate::model::{Protocol, protocol};
+use crate::model::{Protocol, protocol, stored_address};
 
 /// Returns the records of a Service.
 pub fn records_of_service(service: &Service) -> ServiceRecords {
@@ -23,7 +23,7 @@ pub fn records_of_service(service: &Service) -> ServiceRecords {
     }
 
     let addresses = spec.cluster_ips.iter().flatten().chain(spec.cluster_ip.iter());
-    let mut addresses: Vec<IpAddr> = addresses.filter_map(|text| text.parse().ok()).collect();
+    let mut addresses: Vec<IpAddr> = addresses.filter_map(|text| stored_address(text)).collect();
     addresses.sort();
     addresses.dedup();
 
@@ -72,7 +72,7 @@ pub fn records_of_slice(slice: &EndpointSlice) -> Vec<EndpointRecord> {
         endpoint
             .addresses
             .iter()
-            .filter_map(|text| text.parse::<IpAddr>().ok())
+            .filter_map(|text| stored_address(text))
             .map(move |address| (endpoint, ready, address))
     });
 

@@ -35,10 +35,10 @@ const ORIGINAL_FLAGS: u16 = 1;
 const BY_PROTOCOL: u32 = 1 << 3;
 
 /// Deletes the flows that end at other backends than the `valid` ones, in the network namespace of the calling thread. A failure is only logged,
-/// because the rules are right for new flows.
-pub(crate) async fn delete_flows(valid: UdpBackends) {
+/// because the rules are right for new flows. Returns the number of deleted flows.
+pub(crate) async fn delete_flows(valid: UdpBackends) -> u64 {
     if valid.is_empty() {
-        return;
+        return 0;
     }
 
     let deleting = async {
@@ -46,12 +46,15 @@ pub(crate) async fn delete_flows(valid: UdpBackends) {
         tasks::spawn_blocking(move || delete(&mut netfilter, &valid)).await?
     };
 
-    if let Err(error) = deleting.await {
+    deleting.await.unwrap_or_else(|error: io::Error| {
         tracing::warn!(%error, "failed to delete UDP flows, which keep their removed backends");
-    }
+        0
+    })
 }
 
-fn delete(netfilter: &mut Netlink, valid: &UdpBackends) -> io::Result<()> {
+fn delete(netfilter: &mut Netlink, valid: &UdpBackends) -> io::Result<u64> {
+    let mut deleted = 0;
+
     for family in FAMILIES {
         let udp = NetlinkBody::default().nested(TRANSPORT, &NetlinkBody::default().with(PROTOCOL, &[UDP]));
         let filter = NetlinkBody::default().number(ORIGINAL_FLAGS, BY_PROTOCOL);
@@ -81,18 +84,17 @@ fn delete(netfilter: &mut Netlink, valid: &UdpBackends) -> io::Result<()> {
             })
             .collect();
 
-        let mut errors = netfilter
-            .send_requests(&requests)?
-            .into_iter()
-            .filter_map(Result::err);
-
-        // A flow may have ended since it was listed.
-        errors
-            .find(|error| error.kind() != io::ErrorKind::NotFound)
-            .map_or(Ok(()), Err)?;
+        for outcome in netfilter.send_requests(&requests)? {
+            match outcome {
+                Ok(()) => deleted += 1,
+                // The flow has ended since it was listed.
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                Err(error) => return Err(error),
+            }
+        }
     }
 
-    Ok(())
+    Ok(deleted)
 }
 
 /// `None` if the flow is not one of UDP.

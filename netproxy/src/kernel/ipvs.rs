@@ -20,6 +20,7 @@ use super::settings;
 use super::tables::{ELEMENTS_MAX, NftTables};
 use crate::compile::ipvs::{DEVICE, InstalledObjects, IpvsCommand, VirtualServerKey};
 use crate::compile::nftables::{NftTransaction, TABLE};
+use crate::settings::IpvsScheduler;
 
 /// Kernel settings of the network namespace that Services need.
 const SETTINGS: [(&str, &str); 3] = [
@@ -38,6 +39,7 @@ pub struct Ipvs {
     route: Netlink,
     tables: NftTables,
     family: IpvsFamilyId,
+    scheduler: IpvsScheduler,
     device: DeviceIndex,
     expected: audit::ExpectedObjects,
 }
@@ -48,15 +50,22 @@ impl Ipvs {
     /// # Errors
     /// The kernel does not support IPVS or dummy devices, or rejected a request.
     pub fn open() -> io::Result<Self> {
+        Self::open_with(IpvsScheduler::default())
+    }
+
+    /// Like [`Self::open`], for virtual servers with this scheduler.
+    pub(crate) fn open_with(scheduler: IpvsScheduler) -> io::Result<Self> {
         let mut generic = Netlink::open(NETLINK_GENERIC)?;
         let family = IpvsFamilyId::find(&mut generic)?;
 
-        family.change(&mut generic, &audit::trial()).map_err(|error| {
-            io::Error::new(
-                error.kind(),
-                format!("the kernel module ip_vs_rr is not available: {error}"),
-            )
-        })?;
+        family
+            .change(&mut generic, scheduler, &audit::trial())
+            .map_err(|error| {
+                io::Error::new(
+                    error.kind(),
+                    format!("the kernel module ip_vs_{scheduler} is not available: {error}"),
+                )
+            })?;
 
         let mut route = Netlink::open(NETLINK_ROUTE)?;
         let device = addresses::ensure_device(&mut route, DEVICE)?;
@@ -73,6 +82,7 @@ impl Ipvs {
             route,
             tables: NftTables::open()?,
             family,
+            scheduler,
             device,
             expected: audit::ExpectedObjects::default(),
         })
@@ -146,7 +156,13 @@ impl Ipvs {
             ..InstalledObjects::default()
         };
 
-        for (key, VirtualServerState { affinity, is_marked }) in self.family.servers(&mut self.generic)? {
+        for (
+            key,
+            VirtualServerState {
+                affinity, is_marked, ..
+            },
+        ) in self.family.servers(&mut self.generic)?
+        {
             let at = key.address;
             let node_port = NODE_PORTS.contains(&at.port()) && node.contains(&at.ip());
 
@@ -178,6 +194,21 @@ impl Ipvs {
         Ok(found)
     }
 
+    /// Changes the scheduler of the virtual servers of an earlier run that had another one. They keep their connections.
+    pub(crate) fn apply_scheduler(&mut self, found: &InstalledObjects) -> io::Result<()> {
+        let mut commands = Vec::new();
+
+        for (key, state) in self.family.servers(&mut self.generic)? {
+            if state.scheduler != Some(self.scheduler)
+                && let Some((server, _)) = found.servers.get(&key)
+            {
+                commands.push(IpvsCommand::EditServer(key, server.clone()));
+            }
+        }
+
+        self.execute(&commands)
+    }
+
     /// Executes commands in order.
     ///
     /// # Errors
@@ -188,7 +219,7 @@ impl Ipvs {
         for commands in commands.chunk_by(|one, next| Channel::of(one) == Channel::of(next)) {
             match Channel::of(&commands[0]) {
                 Channel::Elements => self.change_elements(commands)?,
-                Channel::Servers => self.family.change(&mut self.generic, commands)?,
+                Channel::Servers => self.family.change(&mut self.generic, self.scheduler, commands)?,
                 Channel::Addresses => self.change_addresses(commands)?,
             }
         }

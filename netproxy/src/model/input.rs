@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1 as core;
 use k8s_openapi::api::discovery::v1 as discovery;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 
-use super::{IpRange, Protocol, Service, ServiceId, ServicePort};
+use super::{IpRange, Protocol, Service, ServiceId, ServicePort, stored_address};
 
 /// The condition in which the built-in load balancer reports on a Service.
 pub const BALANCER_CONDITION: &str = "kontiki.local/LoadBalancer";
@@ -171,7 +171,7 @@ fn source_ranges(service: &core::Service, spec: &core::ServiceSpec, is_built_in:
         );
     }
 
-    let mut ranges: Vec<IpRange> = texts.iter().filter_map(|text| IpRange::parse(text)).collect();
+    let mut ranges: Vec<IpRange> = texts.iter().filter_map(|text| IpRange::stored(text)).collect();
 
     if !texts.is_empty() && (is_built_in || ranges.len() < texts.len()) {
         // No client has the unspecified address, so its range closes a family.
@@ -208,7 +208,7 @@ fn balancer_addresses(service: &core::Service, is_proxy: bool) -> Vec<IpAddr> {
 }
 
 fn addresses<'a>(texts: impl Iterator<Item = &'a String>) -> Vec<IpAddr> {
-    texts.filter_map(|text| text.parse().ok()).collect()
+    texts.filter_map(|text| stored_address(text)).collect()
 }
 
 fn affinity(spec: &core::ServiceSpec) -> Option<Duration> {
@@ -279,11 +279,7 @@ pub fn slice(slice: &discovery::EndpointSlice) -> Option<SliceEndpoints> {
         };
 
         for endpoint in slice.endpoints.iter().flatten() {
-            let Some(address) = endpoint
-                .addresses
-                .first()
-                .and_then(|text| text.parse::<IpAddr>().ok())
-            else {
+            let Some(address) = endpoint.addresses.first().and_then(|text| stored_address(text)) else {
                 continue;
             };
 
@@ -387,7 +383,7 @@ mod tests {
 
         check("True", &["2001:db8::/32"], "", "2001:db8::/32 0.0.0.0/32");
         check("True", &[], "office", "0.0.0.0/32 ::/128");
-        check("False", &["192.000.2.0/24"], "", "0.0.0.0/32 ::/128");
+        check("False", &["192.0.2/24"], "", "0.0.0.0/32 ::/128");
         check("False", &["2001:db8::/32"], "", "2001:db8::/32");
         check("False", &[], "192.0.2.0/24", "");
     }
@@ -463,6 +459,40 @@ mod tests {
         assert_eq!(endpoints.len(), 1);
         assert_eq!(endpoints[0].address.to_string(), "10.244.0.5:8080");
         assert!(endpoints[0].ready);
+    }
+
+    #[test]
+    fn leading_zeros_of_old_objects_are_decimal() {
+        let tree = json!({
+            "apiVersion": "v1", "kind": "Service",
+            "metadata": { "namespace": "a", "name": "web" },
+            "spec": {
+                "clusterIP": "010.096.0.9",
+                "externalIPs": ["192.0.2.010"],
+                "loadBalancerSourceRanges": ["198.051.100.0/24"],
+            },
+        });
+
+        let old: core::Service = json_tree::from_value(tree).unwrap();
+        let converted = service(&old).unwrap();
+
+        assert_eq!(converted.cluster, [IpAddr::from([10, 96, 0, 9])]);
+        assert_eq!(converted.external, [IpAddr::from([192, 0, 2, 10])]);
+        assert_eq!(
+            converted.source_ranges,
+            [IpRange::parse("198.51.100.0/24").unwrap()]
+        );
+
+        let tree = json!({
+            "apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice",
+            "metadata": { "namespace": "a", "name": "web-1", "labels": { SERVICE_LABEL: "web" } },
+            "addressType": "IPv4",
+            "ports": [{ "port": 80 }],
+            "endpoints": [{ "addresses": ["10.244.0.017"] }],
+        });
+
+        let endpoints = slice(&json_tree::from_value(tree).unwrap()).unwrap().endpoints;
+        assert_eq!(endpoints[0].address.to_string(), "10.244.0.17:80");
     }
 
     #[test]

@@ -11,10 +11,20 @@ use super::IpFamily;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct IpRange(IpNet);
 
+/// Parses an address of an API object. An old object may have leading zeros, which do not make a number octal.
+pub fn stored_address(text: &str) -> Option<IpAddr> {
+    text.parse().ok().or_else(|| cidr::parse_address_sloppy(text))
+}
+
 impl IpRange {
     /// Parses a range such as `10.0.0.0/8`; returns `None` if the text is invalid.
     pub fn parse(text: &str) -> Option<Self> {
         cidr::parse(text.trim()).ok().map(Self)
+    }
+
+    /// Parses a range of an API object, with an address as in [`stored_address`].
+    pub fn stored(text: &str) -> Option<Self> {
+        Self::parse(text).or_else(|| cidr::parse_sloppy(text.trim()).map(Self))
     }
 
     /// The range of the addresses that share their first `bits` with `address`.

@@ -439,6 +439,7 @@ impl ServiceModel {
             internal: backends_for(service.internal_local),
             outside: backends_for(service.external_local),
             anywhere: cluster_backends(),
+            serving: serving(service, port, endpoints),
             external_local: service.external_local,
         })
     }
@@ -576,6 +577,21 @@ fn source_restriction(
     }
 
     Some(SourceRestriction { addresses, sources })
+}
+
+/// Returns the endpoints that may keep their UDP flows.
+fn serving(service: &Service, port: &ServicePort, endpoints: &[&PortEndpoint]) -> Vec<SocketAddr> {
+    if port.protocol != Protocol::Udp {
+        return Vec::new();
+    }
+
+    let serving: BTreeSet<SocketAddr> = endpoints
+        .iter()
+        .filter(|endpoint| endpoint.ready || endpoint.serving_while_terminating)
+        .map(|endpoint| endpoint.address)
+        .collect();
+
+    serving.into_iter().take(backends_max(service)).collect()
 }
 
 /// Returns the ready backends. If there are none, it returns the terminating backends that still accept connections, so

@@ -371,7 +371,7 @@ fn block_condition(block: &Value, family: IpFamily, field: &str) -> Option<Strin
 }
 
 fn range_of(cidr: &Value, family: IpFamily) -> Option<IpRange> {
-    let range = IpRange::parse(text(cidr))?;
+    let range = IpRange::stored(text(cidr))?;
 
     if range.family() != family {
         return None;

@@ -13,6 +13,7 @@ use crate::compile::nftables::{ClusterNetworks, NftTransaction, TABLE, TableObje
 use crate::diff::{FrontendChange, FrontendKey, udp_backends};
 use crate::kernel::{AddressWatch, Ipvs, Nft, delete_flows};
 use crate::model::{Frontend, ServiceId};
+use crate::settings::IpvsScheduler;
 
 /// Interval at which drained backends are checked for remaining connections. Removing them is not urgent, because they
 /// get no new connections.
@@ -33,15 +34,16 @@ pub struct IpvsProxier {
     next_audit: Instant,
     node_changed: bool,
     kernel_state: KernelState,
+    deleted_flows: u64,
 }
 
 impl IpvsProxier {
     /// Creates a proxier for pods with addresses in `networks`, in the network namespace of the calling thread.
     ///
     /// # Errors
-    /// The kernel does not support IPVS, or rejected a command.
-    pub fn open(networks: Vec<ClusterNetworks>) -> io::Result<Self> {
-        let kernel = Ipvs::open()?;
+    /// The kernel does not support IPVS or the scheduler, or rejected a command.
+    pub fn open(networks: Vec<ClusterNetworks>, scheduler: IpvsScheduler) -> io::Result<Self> {
+        let kernel = Ipvs::open_with(scheduler)?;
         let watch = AddressWatch::open(Some(kernel.device()))?;
 
         Ok(Self {
@@ -55,6 +57,7 @@ impl IpvsProxier {
             next_audit: Instant::now() + AUDIT_INTERVAL,
             node_changed: false,
             kernel_state: KernelState::default(),
+            deleted_flows: 0,
         })
     }
 
@@ -270,6 +273,7 @@ impl Proxier for IpvsProxier {
 
         // An earlier run may have opened node ports at other addresses.
         let found = self.kernel.found(&self.node)?;
+        self.kernel.apply_scheduler(&found)?;
         self.node = self.with_node_ports(self.node.clone());
 
         let wanted: Vec<Frontend> = fixed
@@ -311,7 +315,7 @@ impl Proxier for IpvsProxier {
         self.kernel.commit(&transaction).await?;
         self.execute(&commands)?;
         changes.iter().for_each(|change| self.record_node_ports(change));
-        delete_translated_flows(changes).await;
+        self.deleted_flows += delete_translated_flows(changes).await;
         self.kernel_state.confirm();
         Ok(())
     }
@@ -324,7 +328,7 @@ impl Proxier for IpvsProxier {
         let rules = self.rules(changes);
         self.kernel.commit(&rules).await?;
         self.execute(&commands)?;
-        delete_translated_flows(changes).await;
+        self.deleted_flows += delete_translated_flows(changes).await;
         self.kernel_state.confirm();
         Ok(())
     }
@@ -373,10 +377,14 @@ impl Proxier for IpvsProxier {
     fn sent_bytes(&self) -> u64 {
         self.kernel.sent_bytes()
     }
+
+    fn take_deleted_flows(&mut self) -> u64 {
+        std::mem::take(&mut self.deleted_flows)
+    }
 }
 
 /// IPVS ends the flows to its own removed backends, but not those that nftables has translated.
-async fn delete_translated_flows(changes: &[FrontendChange]) {
+async fn delete_translated_flows(changes: &[FrontendChange]) -> u64 {
     let is_translated = |frontend: &Frontend| frontend.foreign().next().is_some() || frontend.external_local;
 
     let translated = changes
@@ -384,5 +392,5 @@ async fn delete_translated_flows(changes: &[FrontendChange]) {
         .filter(|change| change.old.iter().chain(&change.new).any(is_translated));
 
     let backends = udp_backends(translated);
-    delete_flows(backends).await;
+    delete_flows(backends).await
 }

@@ -19,6 +19,7 @@ pub struct NftablesProxier {
     networks: Vec<ClusterNetworks>,
     shared: SharedElements,
     kernel_state: KernelState,
+    deleted_flows: u64,
 }
 
 /// For each address in the sets [`LOOPS`], [`ANNOUNCED`] and [`CLUSTER_IPS`], the number of frontends that need it.
@@ -77,6 +78,7 @@ impl NftablesProxier {
             networks,
             shared: SharedElements::default(),
             kernel_state: KernelState::default(),
+            deleted_flows: 0,
         })
     }
 
@@ -119,7 +121,7 @@ impl NftablesProxier {
         }
 
         self.tables.commit(&transaction).await?;
-        delete_flows(udp_backends(changes)).await;
+        self.deleted_flows += delete_flows(udp_backends(changes)).await;
         self.kernel_state.confirm();
         Ok(())
     }
@@ -145,6 +147,10 @@ impl Proxier for NftablesProxier {
     fn sent_bytes(&self) -> u64 {
         self.tables.sent_bytes()
     }
+
+    fn take_deleted_flows(&mut self) -> u64 {
+        std::mem::take(&mut self.deleted_flows)
+    }
 }
 
 #[cfg(test)]
@@ -164,6 +170,7 @@ mod tests {
             has_slots: true,
             node_ports: OpenRanges::default(),
             has_foreign_pods: false,
+            masquerades_all: false,
         }
     }
 

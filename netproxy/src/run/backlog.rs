@@ -86,6 +86,16 @@ impl SyncBacklog {
         self.waiting.contains_key(id)
     }
 
+    /// The number of Services with changes, also those that the kernel rejects.
+    pub(super) fn services(&self) -> usize {
+        self.waiting.len()
+    }
+
+    /// Whether a step waits, apart from the rejected Services.
+    pub(super) fn has_steps(&self) -> bool {
+        !self.trials.is_empty() || !self.queued.is_empty()
+    }
+
     /// One of the Services whose rules the kernel rejects.
     pub(super) fn first_rejected(&self) -> Option<&ServiceId> {
         self.rejected.keys().next()
@@ -93,10 +103,11 @@ impl SyncBacklog {
 
     /// When [`SyncBacklog::next`] has work.
     pub(super) fn due(&self, now: Instant) -> Option<Instant> {
-        match self.trials.is_empty() && self.queued.is_empty() {
-            true => self.rejected.values().map(|rejection| rejection.due).min(),
-            false => Some(now),
+        if self.has_steps() {
+            return Some(now);
         }
+
+        self.rejected.values().map(|rejection| rejection.due).min()
     }
 
     /// Takes the next step, which may be empty. The caller passes it to [`SyncBacklog::accept`] or [`SyncBacklog::reject`].

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use controller_runtime::events::EventApi;
-use controller_runtime::{Client, EventRecorder, EventType, ObjectMetadata, ObjectReference};
+use controller_runtime::{Client, EventRecorder, EventType, ObjectReference};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use crate::events::{ProxyEvents, service_reference};
 use crate::inputs::ProxyInputs;
 use crate::model::ServiceId;
-use crate::views::SERVICES;
 
 /// Time after which a change of a Service repeats its report. The event has expired by then.
 const REPEAT_AFTER: Duration = Duration::from_secs(3600);
@@ -32,6 +32,11 @@ impl ServiceReporter {
             node: node.to_owned(),
             written: BTreeMap::new(),
         }
+    }
+
+    /// Writes the events about the proxy itself through the same recorder.
+    pub(super) fn events(&self) -> ProxyEvents {
+        ProxyEvents::new(self.recorder.clone(), &self.node)
     }
 
     /// Reports the parts of a changed Service that no node serves.
@@ -79,16 +84,5 @@ impl ServiceReporter {
 }
 
 fn regarding(inputs: &ProxyInputs, id: &ServiceId) -> Option<ObjectReference> {
-    let ServiceId { namespace, name } = id.clone();
-    let uid = inputs.uid(id)?.to_owned();
-
-    Some(ObjectReference::new(
-        &SERVICES,
-        &ObjectMetadata {
-            namespace,
-            name,
-            uid,
-            ..ObjectMetadata::default()
-        },
-    ))
+    Some(service_reference(id, inputs.uid(id)?))
 }

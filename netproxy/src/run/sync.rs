@@ -119,13 +119,28 @@ impl<P: Proxier> ServiceProxy<P> {
                 Some(()) = OptionFuture::from(self.pod_set.as_mut().map(PodSet::changed)), if self.is_applied => {
                     self.apply_pods().await
                 }
-                () = self.proxier.wait_for_work(), if self.is_applied => self.proxier.maintain().await,
+                () = self.proxier.wait_for_work(), if self.is_applied => {
+                    self.metrics.begin_update();
+                    self.proxier.maintain().await
+                }
             };
 
             if let Err(error) = result {
                 self.recover(error, &mut watched).await;
             }
+
+            self.end_update();
         }
+    }
+
+    fn end_update(&mut self) {
+        self.metrics.end_update();
+        self.metrics
+            .set_backlog(self.backlog.services(), self.backlog.has_steps());
+        self.metrics
+            .set_without_local_backends(self.applied.without_local_backends());
+        self.metrics
+            .count_deleted_flows(self.proxier.take_deleted_flows());
     }
 
     /// Applies everything again until the kernel accepts it: first what it had accepted, and then the newest objects.
@@ -176,6 +191,8 @@ impl<P: Proxier> ServiceProxy<P> {
     async fn start(&mut self) -> io::Result<()> {
         self.forget_rules();
         let changed = self.inputs.take_changed();
+        self.metrics
+            .queued(self.inputs.take_slice_changes(), changed.len());
 
         for id in &changed {
             let changes = self.changes(id);
@@ -195,6 +212,7 @@ impl<P: Proxier> ServiceProxy<P> {
     /// Gives the kernel what `applied` says.
     async fn reset(&mut self) -> io::Result<()> {
         let began = Instant::now();
+        self.metrics.begin_update();
         let all = self.applied.all();
         contained(self.proxier.reset(&self.fixed, &all)).await?;
         self.inputs.note_replaced_table();
@@ -216,6 +234,7 @@ impl<P: Proxier> ServiceProxy<P> {
 
     async fn step(&mut self) -> io::Result<()> {
         let began = Instant::now();
+        self.metrics.begin_update();
         self.collect();
         let step = self.backlog.next(began);
 
@@ -250,6 +269,8 @@ impl<P: Proxier> ServiceProxy<P> {
             self.backlog.set(id, changes);
         }
 
+        self.metrics
+            .queued(self.inputs.take_slice_changes(), self.backlog.services());
         changed.retain(|id| !self.backlog.has(id));
         self.publish(&changed);
     }
@@ -289,7 +310,8 @@ impl<P: Proxier> ServiceProxy<P> {
             let local = exposure.nodes.as_ref().and_then(|nodes| nodes.get(&self.node));
 
             if let Some(health) = health {
-                health.set(id, exposure.health_port, local.copied().unwrap_or(0));
+                let uid = self.inputs.uid(id).unwrap_or_default();
+                health.set(id, uid, exposure.health_port, local.copied().unwrap_or(0));
             }
 
             exposures.set(id, exposure);
@@ -297,6 +319,8 @@ impl<P: Proxier> ServiceProxy<P> {
     }
 
     async fn apply_pods(&mut self) -> io::Result<()> {
+        self.metrics.begin_update();
+
         OptionFuture::from(self.pod_set.as_mut().map(PodSet::apply))
             .await
             .unwrap_or(Ok(()))

@@ -7,6 +7,7 @@ use std::sync::Mutex;
 use json_tree::{Value, json};
 use k8s_openapi::api::core::v1::Service;
 use kube::client::Body;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::backlog::{STEP_SIZE, size};
 use super::*;
@@ -22,6 +23,8 @@ struct Host {
     steps: Vec<(usize, Vec<String>)>,
     resets: usize,
     is_broken: bool,
+    /// Changes do not end while this is set.
+    is_stuck: bool,
     events: Vec<Value>,
 }
 
@@ -31,6 +34,7 @@ struct Simulated(Arc<Mutex<Host>>);
 struct Rig<F> {
     host: Arc<Mutex<Host>>,
     send: F,
+    metrics: ProxyMetrics,
     _running: AbortOnDropHandle<()>,
 }
 
@@ -88,6 +92,11 @@ impl Proxier for Simulated {
 
     async fn change(&mut self, changes: &[FrontendChange]) -> io::Result<()> {
         tokio::time::sleep(Duration::from_millis(100)).await;
+
+        while self.0.lock().unwrap().is_stuck {
+            pass(100).await;
+        }
+
         self.apply(false, changes)
     }
 
@@ -102,10 +111,14 @@ impl Proxier for Simulated {
     fn sent_bytes(&self) -> u64 {
         0
     }
+
+    fn take_deleted_flows(&mut self) -> u64 {
+        0
+    }
 }
 
-fn start() -> Rig<impl Fn(&str, Option<Service>)> {
-    let options = ServiceProxyOptions {
+fn options() -> ServiceProxyOptions {
+    ServiceProxyOptions {
         node: "a".into(),
         addresses: vec![[10, 0, 0, 1].into()],
         openings: NodeExposure::default(),
@@ -117,12 +130,15 @@ fn start() -> Rig<impl Fn(&str, Option<Service>)> {
         pod_cidrs: Vec::new(),
         foreign_pods: None,
         mode: ProxyMode::Nftables,
+        settings: ServiceProxySettings::default(),
         upstreams: Default::default(),
         metrics: ProxyMetrics::default(),
         verdict: None,
-    };
+    }
+}
 
-    let host = Arc::new(Mutex::new(Host::default()));
+/// Writes its events into `host`.
+fn reporter(host: &Arc<Mutex<Host>>) -> ServiceReporter {
     let seen = host.clone();
 
     let api = tower::service_fn(move |request: http::Request<Body>| {
@@ -140,9 +156,21 @@ fn start() -> Rig<impl Fn(&str, Option<Service>)> {
         }
     });
 
-    let reports = ServiceReporter::new(controller_runtime::Client::new(Client::new(api, "default")), "a");
+    ServiceReporter::new(controller_runtime::Client::new(Client::new(api, "default")), "a")
+}
+
+fn start() -> Rig<impl Fn(&str, Option<Service>)> {
+    start_with(|_| {})
+}
+
+/// `prepare` adds objects that exist before the start.
+fn start_with<P: FnOnce(&mut ProxyInputs)>(prepare: P) -> Rig<impl Fn(&str, Option<Service>) + use<P>> {
+    let options = options();
+    let host = Arc::new(Mutex::new(Host::default()));
+    let reports = reporter(&host);
     let resolver = Arc::new(DnsResolver::new(empty_zone(&options), Vec::new()));
-    let inputs = ProxyInputs::new(empty_state(&options), resolver, Quarantine::default());
+    let mut inputs = ProxyInputs::new(empty_state(&options), resolver, Quarantine::default());
+    prepare(&mut inputs);
 
     let outputs = SyncOutputs {
         health: None,
@@ -158,6 +186,7 @@ fn start() -> Rig<impl Fn(&str, Option<Service>)> {
     Rig {
         host,
         send,
+        metrics: options.metrics,
         _running: AbortOnDropHandle::new(running),
     }
 }
@@ -189,6 +218,20 @@ impl<F: Fn(&str, Option<Service>)> Rig<F> {
             .filter(|(_, owner)| *owner == name)
             .map(|((_, port), _)| *port)
             .collect()
+    }
+
+    /// The value of a series of `kubeproxy_sync_proxy_rules_…`.
+    fn metric(&self, series: &str) -> u64 {
+        let mut page = values::metrics::MetricsPage::default();
+        self.metrics.write(&mut page);
+
+        let page = page.into_string();
+        let prefix = format!("kubeproxy_sync_proxy_rules_{series} ");
+        page.lines()
+            .find_map(|line| line.strip_prefix(&prefix))
+            .expect(series)
+            .parse()
+            .unwrap()
     }
 
     fn reported(&self, reason: &str) -> Vec<Value> {
@@ -303,4 +346,148 @@ async fn a_fault_of_the_host_is_blamed_on_no_service() {
             .all(|(_, names)| !names.is_empty()),
         "the rules had no gap"
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_proxy_is_unhealthy_when_an_update_has_waited_for_a_minute() {
+    let faults: [fn(&mut Host) -> &mut bool; 2] = [|host| &mut host.is_broken, |host| &mut host.is_stuck];
+
+    for fault in faults {
+        let rig = start();
+        assert!(!rig.metrics.is_healthy(), "the kernel has no rules yet");
+
+        rig.set("a/web", 1, [80], 0);
+        pass(600_000).await;
+        assert!(rig.metrics.is_healthy(), "nothing waits");
+
+        *fault(&mut rig.host.lock().unwrap()) = true;
+        rig.set("a/web", 1, [81], 0);
+        pass(59_000).await;
+        assert!(rig.metrics.is_healthy());
+
+        rig.set("a/web", 1, [82], 0);
+        pass(2000).await;
+        assert!(!rig.metrics.is_healthy());
+
+        *fault(&mut rig.host.lock().unwrap()) = false;
+        pass(2000).await;
+        assert!(rig.metrics.is_healthy());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn metrics_count_pending_changes_and_services_without_local_endpoints() {
+    let rig = start_with(|inputs| {
+        let slice = json!({
+            "metadata": {"namespace": "a", "name": "far-1", "labels": {"kubernetes.io/service-name": "far"}},
+            "addressType": "IPv4",
+            "ports": [{"port": 80}],
+            "endpoints": [{"addresses": ["10.244.1.5"], "nodeName": "other"}],
+        });
+
+        let key = controller_runtime::ObjectKey::new("a", "far-1");
+        inputs.set_slice(&key, Some(&json_tree::from_value(slice).unwrap()));
+    });
+
+    let pending = || ["service", "endpoint"].map(|kind| rig.metric(&format!("{kind}_changes_pending")));
+
+    let without_local = || {
+        ["internal", "external"].map(|policy| {
+            rig.metric(&format!(
+                r#"no_local_endpoints_total{{traffic_policy="{policy}"}}"#
+            ))
+        })
+    };
+
+    let spec = json!({"clusterIP": "10.96.0.1", "ports": [{"port": 80}], "internalTrafficPolicy": "Local"});
+    let service = json!({"metadata": {"namespace": "a", "name": "far"}, "spec": spec});
+
+    rig.host.lock().unwrap().is_broken = true;
+    (rig.send)("a/far", Some(json_tree::from_value(service).unwrap()));
+    pass(5000).await;
+    assert_eq!(pending(), [1, 1]);
+
+    rig.host.lock().unwrap().is_broken = false;
+    pass(2000).await;
+    assert_eq!(pending(), [0, 0]);
+    assert_eq!(rig.metric("endpoint_changes_total"), 1);
+    assert_eq!(without_local(), [1, 0]);
+
+    (rig.send)("a/far", None);
+    pass(50).await;
+    assert_eq!(pending(), [1, 0]);
+    pass(1000).await;
+    assert_eq!(without_local(), [0, 0]);
+}
+
+async fn get(address: SocketAddr, path: &str) -> String {
+    let mut stream = loop {
+        match tokio::net::TcpStream::connect(address).await {
+            Ok(stream) => break stream,
+            Err(_) => pass(20).await,
+        }
+    };
+
+    let request = format!("GET {path} HTTP/1.1\r\nHost: node\r\n\r\n");
+    stream.write_all(request.as_bytes()).await.unwrap();
+
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await.unwrap();
+    response
+}
+
+#[tokio::test]
+async fn the_ports_open_at_the_chosen_addresses_and_events_name_those_that_are_taken() {
+    let taken = [(); 3].map(|()| std::net::TcpListener::bind("127.0.0.1:0").unwrap());
+    let [health, metrics, of_service] = taken.each_ref().map(|socket| socket.local_addr().unwrap());
+
+    let mut options = options();
+    options.settings.health_address = health;
+    options.settings.metrics_address = metrics;
+
+    let host = Arc::new(Mutex::new(Host::default()));
+    let mut servers = serve_health(&options, ProxyMode::Nftables, &reporter(&host));
+
+    let id = ServiceId {
+        namespace: "shop".into(),
+        name: "web".into(),
+    };
+
+    servers.set(&id, "uid-of-web", Some(of_service.port()), 1);
+
+    while host.lock().unwrap().events.len() < 4 {
+        pass(10).await;
+    }
+
+    let shown =
+        |event: &Value| format!("{} {}", event["reason"], event["involvedObject"]["uid"]).replace('"', "");
+    let mut events: Vec<String> = host.lock().unwrap().events.iter().map(shown).collect();
+    events.sort();
+
+    assert_eq!(
+        events,
+        [
+            "FailedToStartMetricServer a",
+            "FailedToStartProxierHealthcheck a",
+            "FailedToStartServiceHealthcheck uid-of-web",
+            "Starting a"
+        ]
+    );
+
+    servers.set(&id, "uid-of-web", None, 0);
+    drop(taken);
+    assert!(get(health, "/livez").await.starts_with("HTTP/1.1 503"));
+
+    for (path, part) in [
+        (
+            "/metrics",
+            r#"kubeproxy_proxy_livez_total{code="503"} 1"#.to_owned(),
+        ),
+        ("/configz", format!(r#""metricsBindAddress":"{metrics}""#)),
+        ("/flagz", format!("\nhealthz-bind-address={health}\n")),
+        ("/statusz", "\nUp: 0 hr ".to_owned()),
+    ] {
+        let response = get(metrics, path).await;
+        assert!(response.contains(&part), "{response}");
+    }
 }

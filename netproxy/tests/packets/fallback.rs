@@ -198,6 +198,7 @@ fn frontend(rules: &DnsFallbackRules, protocol: Protocol) -> Frontend {
         internal: backends.clone(),
         outside: backends.clone(),
         anywhere: backends,
+        serving: Vec::new(),
         external_local: false,
     }
 }

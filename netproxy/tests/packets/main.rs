@@ -16,6 +16,7 @@ mod request;
 mod scenarios;
 mod sctp;
 mod service;
+mod settings;
 
 use net::Net;
 use netproxy::kernel::Ipvs;

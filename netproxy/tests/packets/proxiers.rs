@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::time::{Duration, Instant};
 
+use netproxy::ServiceProxySettings;
 use netproxy::compile::nftables::ClusterNetworks;
 use netproxy::diff::AppliedFrontends;
 use netproxy::model::{IpFamily, NodeExposure, OpenRanges, ServiceId, ServiceModel};
@@ -27,11 +28,14 @@ pub trait TestedProxier: Proxier {
     /// Whether a client can use one source port for a Service and for a direct connection to its backend. The kernel's IPVS
     /// cannot tell their replies apart (docs/decisions/0005-ipvs.md).
     const SHARES_PORTS: bool;
+    /// Whether a UDP flow stays with an endpoint that still serves, and gets no new flows.
+    const KEEPS_FLOWS: bool;
 }
 
 impl TestedProxier for NftablesProxier {
     const NEEDS_MAINTENANCE: bool = false;
     const SHARES_PORTS: bool = true;
+    const KEEPS_FLOWS: bool = true;
 
     fn affinity_after_close(&self) -> Duration {
         Duration::ZERO
@@ -45,6 +49,7 @@ impl TestedProxier for NftablesProxier {
 impl TestedProxier for IpvsProxier {
     const NEEDS_MAINTENANCE: bool = true;
     const SHARES_PORTS: bool = false;
+    const KEEPS_FLOWS: bool = false;
 
     /// IPVS keeps the entry of a closed connection for two minutes. The entry holds the client's affinity, which is
     /// then checked once per minute.
@@ -73,12 +78,19 @@ pub fn nftables(wants_slots: bool) -> (Runtime, NftablesProxier) {
 
 /// Like [`nftables`], with node ports only in these ranges.
 pub fn nftables_at(wants_slots: bool, node_ports: &OpenRanges) -> (Runtime, NftablesProxier) {
-    let has_slots = wants_slots && runtime().block_on(netproxy::kernel::Nft.has_slots());
+    nftables_with(wants_slots, node_ports, ServiceProxySettings::default())
+}
 
-    (
-        runtime(),
-        NftablesProxier::open(networks(has_slots, node_ports)).expect("netfilter"),
-    )
+/// Like [`nftables_at`], with other settings.
+pub fn nftables_with(
+    wants_slots: bool,
+    node_ports: &OpenRanges,
+    settings: ServiceProxySettings,
+) -> (Runtime, NftablesProxier) {
+    let has_slots = wants_slots && runtime().block_on(netproxy::kernel::Nft.has_slots());
+    let networks = networks(has_slots, node_ports, settings);
+
+    (runtime(), NftablesProxier::open(networks).expect("netfilter"))
 }
 
 /// Returns a proxier with IPVS and a runtime for it.
@@ -91,12 +103,20 @@ pub fn ipvs() -> io::Result<(Runtime, IpvsProxier)> {
 
 /// Like [`ipvs`], with node ports only in these ranges.
 pub fn ipvs_at(node_ports: &OpenRanges) -> io::Result<(Runtime, IpvsProxier)> {
+    ipvs_with(node_ports, ServiceProxySettings::default())
+}
+
+/// Like [`ipvs_at`], with other settings.
+pub fn ipvs_with(
+    node_ports: &OpenRanges,
+    settings: ServiceProxySettings,
+) -> io::Result<(Runtime, IpvsProxier)> {
     let runtime = runtime();
     let has_slots = runtime.block_on(netproxy::kernel::Nft.has_slots());
 
     let proxier = {
         let _inside = runtime.enter();
-        IpvsProxier::open(networks(has_slots, node_ports))?
+        IpvsProxier::open(networks(has_slots, node_ports, settings), settings.scheduler)?
     };
 
     Ok((runtime, proxier))
@@ -212,6 +232,18 @@ impl<'a, P: TestedProxier> ProxierFixture<'a, P> {
         self.applied.record(changes);
     }
 
+    /// Simulates a restart with other settings.
+    pub fn restart_as(&mut self, (runtime, proxier): (Runtime, P)) {
+        self.proxier = proxier;
+        self.runtime = runtime;
+        self.restart();
+    }
+
+    /// Returns the number of UDP flows that the proxier has deleted since the last call.
+    pub fn take_deleted_flows(&mut self) -> u64 {
+        self.proxier.take_deleted_flows()
+    }
+
     /// Runs the probe of the proxier.
     pub fn probe(&mut self) -> io::Result<()> {
         self.runtime.block_on(self.proxier.probe())
@@ -291,7 +323,11 @@ pub fn runtime() -> Runtime {
 }
 
 /// The families differ in how their rules recognize pods, so that each case covers both ways.
-fn networks(has_slots: bool, node_ports: &OpenRanges) -> Vec<ClusterNetworks> {
+fn networks(
+    has_slots: bool,
+    node_ports: &OpenRanges,
+    settings: ServiceProxySettings,
+) -> Vec<ClusterNetworks> {
     vec![
         ClusterNetworks {
             family: IpFamily::V4,
@@ -299,6 +335,7 @@ fn networks(has_slots: bool, node_ports: &OpenRanges) -> Vec<ClusterNetworks> {
             has_slots,
             has_foreign_pods: false,
             node_ports: node_ports.clone(),
+            masquerades_all: settings.masquerades_all,
         },
         ClusterNetworks {
             family: IpFamily::V6,
@@ -306,6 +343,7 @@ fn networks(has_slots: bool, node_ports: &OpenRanges) -> Vec<ClusterNetworks> {
             has_slots,
             has_foreign_pods: true,
             node_ports: node_ports.clone(),
+            masquerades_all: settings.masquerades_all,
         },
     ]
 }

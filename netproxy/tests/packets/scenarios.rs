@@ -35,6 +35,10 @@ pub fn run<P: TestedProxier>(net: &Net, proxied: &mut ProxierFixture<'_, P>) -> 
                 datagrams_keep_a_remaining_backend(net, proxied, family),
             ),
             (
+                "datagrams keep a serving backend",
+                datagrams_keep_a_backend_that_still_serves(net, proxied, family),
+            ),
+            (
                 "datagrams follow a missed change",
                 datagrams_follow_a_missed_change(net, proxied, family),
             ),
@@ -303,6 +307,40 @@ fn datagrams_keep_a_remaining_backend<P: TestedProxier>(
                 .map_or_else(|error| outcome(&error), |seen| seen.letter);
 
             expect(&seen, "a").map_err(|why| format!("{to}, {service:?}: {why}"))?;
+        }
+    }
+
+    Ok(())
+}
+
+/// A UDP flow stays with an endpoint that terminates, or that a policy or a hint excludes, until that endpoint is removed.
+fn datagrams_keep_a_backend_that_still_serves<P: TestedProxier>(
+    net: &Net,
+    proxied: &mut ProxierFixture<'_, P>,
+    family: IpFamily,
+) -> Result<(), String> {
+    for service in ["ac c-terminating", "ac internal-local", "ac same-zone"] {
+        proxied.set("c");
+
+        let flow = net
+            .inside("client", || Datagrams::open(net.destination("cluster", family)))
+            .map_err(|error| outcome(&error))?;
+
+        let reaches = |letter| {
+            let reply = (0..DATAGRAMS_LOST_MAX).find_map(|_| flow.exchange().ok());
+            expect(&reply.ok_or("no reply")?.letter, letter).map_err(|why| format!("{service:?}: {why}"))
+        };
+
+        reaches("c")?;
+        proxied.set(service);
+        reaches(if P::KEEPS_FLOWS { "c" } else { "a" })?;
+
+        proxied.take_deleted_flows();
+        proxied.set("a");
+        reaches("a")?;
+
+        if P::KEEPS_FLOWS && proxied.take_deleted_flows() == 0 {
+            return Err(format!("{service:?}: the deleted flow was not counted"));
         }
     }
 

@@ -110,6 +110,7 @@ pub fn objects(net: &Net, words: &str) -> (Service, SliceEndpoints) {
             endpoints(
                 net,
                 letter,
+                has(&format!("{letter}-terminating")),
                 &EndpointHints {
                     nodes: hint("same-node", letter == 'a', "here"),
                     zones: hint("same-zone", letter != 'c', "near"),
@@ -138,7 +139,7 @@ fn ports(number: u16, node_port: u16) -> Vec<ServicePort> {
     vec![port(Protocol::Tcp), port(Protocol::Udp), port(Protocol::Sctp)]
 }
 
-fn endpoints(net: &Net, letter: char, hints: &EndpointHints) -> Vec<PortEndpoint> {
+fn endpoints(net: &Net, letter: char, is_terminating: bool, hints: &EndpointHints) -> Vec<PortEndpoint> {
     let host = if letter == 'n' {
         "node".to_owned()
     } else {
@@ -154,9 +155,9 @@ fn endpoints(net: &Net, letter: char, hints: &EndpointHints) -> Vec<PortEndpoint
                 protocol,
                 address: (net.address(&host, family), PORT).into(),
                 node: Some(if letter == 'c' { "there" } else { "here" }.to_owned()),
-                ready: true,
+                ready: !is_terminating,
                 hints: hints.clone(),
-                serving_while_terminating: false,
+                serving_while_terminating: is_terminating,
             });
         }
     }

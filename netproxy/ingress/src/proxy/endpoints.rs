@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, RwLock};
 
+use netproxy::model::stored_address;
 use netproxy::views::{EndpointSlice, items, port, text};
 
 use crate::config::BackendConfig;
@@ -209,7 +210,7 @@ fn serving(slice: &EndpointSlice, own: &[IpAddr], is_ready: bool) -> Arc<[IpAddr
         });
 
     let mut found: Vec<IpAddr> = endpoints
-        .filter_map(|endpoint| endpoint.addresses.first()?.parse().ok())
+        .filter_map(|endpoint| stored_address(endpoint.addresses.first()?))
         .collect();
 
     found.retain(|address| own.iter().any(|own| own.is_ipv4() == address.is_ipv4()));

@@ -20,7 +20,7 @@ pub fn base(networks: &ClusterNetworks) -> String {
     script.push_str(&sets(&syntax, &address_definitions(networks)));
     script.push_str(&services(&syntax, &has_node_ports));
     script.push_str(&prerouting(networks, &has_node_ports));
-    script.push_str(&around_ipvs(&syntax, &networks.pod_match()));
+    script.push_str(&around_ipvs(&syntax, networks));
     script.push_str(&loopback_guard(&syntax));
     script
 }
@@ -68,8 +68,17 @@ fn services(FamilySyntax { ip, .. }: &FamilySyntax, has_node_ports: &str) -> Str
 /// Chains around IPVS, which handles packets from other hosts at the input hook (priority 98) and packets from this
 /// node at the output hook (priority -99). A packet that IPVS does not handle loses its mark again, because the packet
 /// inside of a tunnel's packet would inherit it.
-fn around_ipvs(FamilySyntax { ip, .. }: &FamilySyntax, pods: &str) -> String {
+fn around_ipvs(FamilySyntax { ip, .. }: &FamilySyntax, networks: &ClusterNetworks) -> String {
     let to = format!("{ip} daddr . meta l4proto . th dport");
+
+    let keep_pods = if networks.masquerades_all {
+        String::new()
+    } else {
+        format!(
+            "{ip} saddr {} {ip} daddr @cluster-ips return",
+            networks.pod_match()
+        )
+    };
 
     format!(
         "table {ip} {TABLE} {{
@@ -82,7 +91,7 @@ fn around_ipvs(FamilySyntax { ip, .. }: &FamilySyntax, pods: &str) -> String {
     {to} @silent drop
     {to} @silent-outside drop
     jump unserved
-    {ip} saddr {pods} {ip} daddr @cluster-ips return
+    {keep_pods}
     {to} @keep-source return
     jump mark-for-masquerade
   }}

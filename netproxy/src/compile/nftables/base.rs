@@ -21,6 +21,8 @@ pub struct ClusterNetworks {
     pub node_ports: OpenRanges,
     /// Whether a CNI plugin may give pods addresses outside the range. The rules then read the set [`POD_SET`].
     pub has_foreign_pods: bool,
+    /// Whether pods, too, get the address of the node when they connect to a cluster IP.
+    pub masquerades_all: bool,
 }
 
 /// The set with the range of pods, to which the proxy adds the addresses of the node's other pods.
@@ -54,6 +56,16 @@ impl ClusterNetworks {
         } else {
             self.pods.clone()
         }
+    }
+
+    /// The end of a rule for packets to a cluster IP. It marks those that get the address of the node.
+    pub fn cluster_ip_masquerade(&self) -> String {
+        if self.masquerades_all {
+            return "jump mark-for-masquerade".to_owned();
+        }
+
+        let ip = syntax(self.family).ip;
+        format!("{ip} saddr != {} jump mark-for-masquerade", self.pod_match())
     }
 
     /// Defines what [`Self::pod_match`] needs.
@@ -173,7 +185,7 @@ pub fn base(networks: &ClusterNetworks) -> String {
     script.push_str(&networks.pod_definitions());
     let to = format!("{ip} daddr . meta l4proto . th dport");
     let port = "meta l4proto . th dport";
-    let pods = networks.pod_match();
+    let masquerade = networks.cluster_ip_masquerade();
     let local = format!("{} {ip} daddr != @{ANNOUNCED}", networks.has_node_ports());
 
     let shared = address_definitions(networks)
@@ -193,7 +205,7 @@ pub fn base(networks: &ClusterNetworks) -> String {
   chain drop-chain {{ drop; }}
   chain services {{
     {to} vmap @service-ips
-    {ip} daddr @cluster-ips {ip} saddr != {pods} jump mark-for-masquerade
+    {ip} daddr @cluster-ips {masquerade}
     {ip} daddr @cluster-ips goto select-ips
     {to} @external-ips meta mark set meta mark or {MASQUERADE_MARK} goto select-ips
     {local} {port} vmap @service-nodeports

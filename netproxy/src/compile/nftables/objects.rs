@@ -116,10 +116,9 @@ impl NftCompiler<'_> {
                 for address in &self.frontend.cluster {
                     self.verdict("service-ips", self.key(*address), format!("goto {chain}"));
                     let ip = syntax(self.frontend.family).ip;
-                    let pods = self.networks.pod_match();
-
                     rules.push(format!(
-                        "{ip} daddr {address} {ip} saddr != {pods} jump mark-for-masquerade"
+                        "{ip} daddr {address} {}",
+                        self.networks.cluster_ip_masquerade()
                     ));
                 }
 

@@ -9,12 +9,15 @@ use super::super::netlink::{Netlink, NetlinkBody, NetlinkRequest, attribute, num
 use super::check;
 use crate::compile::ipvs::{IpvsCommand, VirtualServer, VirtualServerKey};
 use crate::model::Protocol;
+use crate::settings::IpvsScheduler;
 
-/// Round robin, which is also the default of kube-proxy.
-const SCHEDULER: &str = "rr";
 const PERSISTENT: u32 = 1;
-/// Marks the virtual servers of the proxy. It is a flag for the scheduler that round robin ignores; `ipvsadm` shows `flag-3`.
+/// Marks the virtual servers of the proxy. It is a flag for the scheduler that each one ignores; `ipvsadm` shows `flag-3`.
 const OWN: u32 = 0x20;
+/// Lets the schedulers that hash skip a backend that is being drained. They would refuse its share of the connections.
+const HASH_FALLBACK: u32 = 0x8;
+/// Lets them hash the port of the client too, which kube-proxy does for `mh`.
+const HASH_PORT: u32 = 0x10;
 /// The forwarding method that rewrites the destination address.
 const MASQUERADING: u32 = 0;
 /// The kernel refuses a timeout whose ticks do not fit into 31 bits.
@@ -81,6 +84,8 @@ pub(super) struct VirtualServerState {
     pub affinity: Option<Duration>,
     /// Whether it has the mark of the proxy. Earlier versions set none.
     pub is_marked: bool,
+    /// `None` for one that the proxy never chooses.
+    pub scheduler: Option<IpvsScheduler>,
 }
 
 /// The state of a backend in the kernel.
@@ -194,20 +199,27 @@ impl IpvsFamilyId {
     }
 
     /// Executes commands for virtual servers and backends.
-    pub(super) fn change(self, generic: &mut Netlink, commands: &[IpvsCommand]) -> io::Result<()> {
-        let requests: Vec<NetlinkRequest> =
-            commands.iter().map(|command| self.request_for(command)).collect();
+    pub(super) fn change(
+        self,
+        generic: &mut Netlink,
+        scheduler: IpvsScheduler,
+        commands: &[IpvsCommand],
+    ) -> io::Result<()> {
+        let requests: Vec<NetlinkRequest> = commands
+            .iter()
+            .map(|command| self.request_for(scheduler, command))
+            .collect();
 
         let outcomes = generic.send_requests(&requests)?;
         check(commands, outcomes, expected_errors)
     }
 
-    fn request_for(self, command: &IpvsCommand) -> NetlinkRequest {
+    fn request_for(self, scheduler: IpvsScheduler, command: &IpvsCommand) -> NetlinkRequest {
         let about =
             |key: VirtualServerKey| NetlinkBody::default().nested(top_level::SERVICE, &key_attributes(key));
 
         let whole = |key: VirtualServerKey, server: &VirtualServer| {
-            NetlinkBody::default().nested(top_level::SERVICE, &server_attributes(key, server))
+            NetlinkBody::default().nested(top_level::SERVICE, &server_attributes(key, server, scheduler))
         };
 
         let with = |key, backend: SocketAddr, weight| {
@@ -263,7 +275,7 @@ fn key_attributes(key: VirtualServerKey) -> NetlinkBody {
         .with(service::PORT, &key.address.port().to_be_bytes())
 }
 
-fn server_attributes(key: VirtualServerKey, server: &VirtualServer) -> NetlinkBody {
+fn server_attributes(key: VirtualServerKey, server: &VirtualServer, scheduler: IpvsScheduler) -> NetlinkBody {
     let (flags, seconds) = match server.affinity {
         Some(affinity) => (
             OWN | PERSISTENT,
@@ -272,14 +284,22 @@ fn server_attributes(key: VirtualServerKey, server: &VirtualServer) -> NetlinkBo
         None => (OWN, 0),
     };
 
+    let flags = match scheduler.name() {
+        "sh" => flags | HASH_FALLBACK,
+        "mh" => flags | HASH_FALLBACK | HASH_PORT,
+        _ => flags,
+    };
+
+    let changed_flags = OWN | PERSISTENT | HASH_FALLBACK | HASH_PORT;
+
     // Affinity applies to single clients: all bits of the address are significant.
     let netmask = if key.address.is_ipv4() { u32::MAX } else { 128 };
 
     key_attributes(key)
-        .text(service::SCHEDULER, SCHEDULER)
+        .text(service::SCHEDULER, scheduler.name())
         .with(
             service::FLAGS,
-            &[flags.to_ne_bytes(), (OWN | PERSISTENT).to_ne_bytes()].concat(),
+            &[flags.to_ne_bytes(), changed_flags.to_ne_bytes()].concat(),
         )
         .number(service::TIMEOUT, seconds)
         .number(service::NETMASK, netmask)
@@ -347,8 +367,11 @@ fn server(attributes: &[u8]) -> Option<(VirtualServerKey, VirtualServerState)> {
 
     let affinity = seconds.filter(|_| flags & PERSISTENT != 0);
 
+    let scheduler = String::from_utf8_lossy(attribute(about, service::SCHEDULER).unwrap_or_default());
+
     let state = VirtualServerState {
         affinity,
+        scheduler: scheduler.trim_end_matches('\0').parse().ok(),
         is_marked: flags & OWN != 0,
     };
 
@@ -396,8 +419,9 @@ mod tests {
                     ..VirtualServer::default()
                 };
 
-                let body =
-                    NetlinkBody::default().nested(top_level::SERVICE, &server_attributes(key, &wanted));
+                let scheduler = "mh".parse().expect("a scheduler");
+                let attributes = server_attributes(key, &wanted, scheduler);
+                let body = NetlinkBody::default().nested(top_level::SERVICE, &attributes);
 
                 assert_eq!(
                     server(&body.0),
@@ -405,7 +429,8 @@ mod tests {
                         key,
                         VirtualServerState {
                             affinity,
-                            is_marked: true
+                            is_marked: true,
+                            scheduler: Some(scheduler),
                         }
                     ))
                 );

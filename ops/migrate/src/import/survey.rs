@@ -363,6 +363,46 @@ impl SourceSurvey {
             options.push("kube-proxy-arg", &format!("nodeport-addresses={range}"));
         }
 
+        // kubeadm writes every field, so only a value other than the default is a choice of the user.
+        let mode = str_at(proxy, "mode");
+        let scheduler = if mode == "ipvs" {
+            str_at(proxy, "ipvs.scheduler")
+        } else {
+            ""
+        };
+
+        for (flag, value, default) in [
+            ("ipvs-scheduler", scheduler, "rr"),
+            (
+                "healthz-bind-address",
+                str_at(proxy, "healthzBindAddress"),
+                "0.0.0.0:10256",
+            ),
+            (
+                "metrics-bind-address",
+                str_at(proxy, "metricsBindAddress"),
+                "127.0.0.1:10249",
+            ),
+        ] {
+            if !value.is_empty() && value != default {
+                options.push("kube-proxy-arg", &format!("{flag}={value}"));
+            }
+        }
+
+        let rules = &proxy[if mode == "nftables" {
+            "nftables"
+        } else {
+            "iptables"
+        }];
+
+        if rules["masqueradeAll"].as_bool() == Some(true) {
+            options.push("kube-proxy-arg", "masquerade-all=true");
+        }
+
+        if let Some(bit) = rules["masqueradeBit"].as_u64().filter(|bit| *bit != 14) {
+            options.push("kube-proxy-arg", &format!("iptables-masquerade-bit={bit}"));
+        }
+
         self.hosts.push(SourceHost {
             name: "configmaps/kube-system/kube-proxy".to_owned(),
             is_server: false,

@@ -85,6 +85,7 @@ impl TestService {
             internal: self.backends.clone(),
             outside: self.backends.clone(),
             anywhere: self.backends,
+            serving: Vec::new(),
             external_local: self.is_external_local,
         }
     }
