@@ -203,15 +203,29 @@ impl FeatureGates {
         }
     }
 
-    /// Removes the fields of the next release whose gates are off.
-    pub fn drop_preview_fields(self, schema: &Schema, new: &mut Value, old: Option<&Value>) {
+    /// Removes the fields of the next release whose gates are off. Returns a warning that names them, because some are restrictions.
+    pub fn drop_preview_fields(
+        self,
+        schema: &Schema,
+        new: &mut Value,
+        old: Option<&Value>,
+    ) -> Option<String> {
         if schema.release == ApiRelease::Served {
-            return;
+            return None;
         }
 
         let gated = self.enabled().flat_map(|gate| gate.preview_fields);
         let kept: Vec<_> = gated.chain(UNGATED_PREVIEW_FIELDS).copied().collect();
-        schema::preview::remove_fields(schema, new, old, &kept);
+        let dropped: Vec<_> = schema::preview::remove_fields(schema, new, old, &kept)
+            .into_iter()
+            .collect();
+
+        (!dropped.is_empty()).then(|| {
+            format!(
+                "these fields are dropped, because their feature gates are off: {}",
+                dropped.join(", ")
+            )
+        })
     }
 
     /// The schema of a built-in resource, if the preview is on.
@@ -429,6 +443,24 @@ mod tests {
                 "--runtime-config=resource.k8s.io/v1beta2/devicetaintrules=true"
             ]
         );
+    }
+
+    #[test]
+    fn a_warning_names_each_dropped_field_of_the_next_release_once() {
+        let dropped = |group, kind, mut object: Value| {
+            let schema = schema::kind_in(ApiRelease::Preview, group, "v1", kind).unwrap();
+            FeatureGates::ALL.drop_preview_fields(schema, &mut object, None)
+        };
+
+        let volume = json!({"emptyDir": {"mode": 448}});
+        let pod = json!({"spec": {"evictionResponders": [{"name": "a"}], "volumes": [volume, volume]}});
+        let warning = dropped("", "Pod", pod).unwrap();
+
+        assert!(
+            warning.ends_with(": EmptyDirVolumeSource.mode, PodSpec.evictionResponders"),
+            "{warning}"
+        );
+        assert_eq!(dropped("storage.k8s.io", "CSINode", json!({"status": {}})), None);
     }
 
     #[test]

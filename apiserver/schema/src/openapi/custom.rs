@@ -324,7 +324,7 @@ mod tests {
 
     #[test]
     fn version_3_has_the_schema_of_the_definition() {
-        let mut document = super::super::document(&[], &[]);
+        let mut document = super::super::document(ApiRelease::Served, &[], &[]);
         add(&mut document, std::iter::once(widget()));
         let schemas = &document["components"]["schemas"];
         let spec = &schemas["com.example.v1.Widget"]["properties"]["spec"]["properties"];
@@ -383,7 +383,7 @@ mod tests {
     /// `kubectl explain` shows them.
     #[test]
     fn common_fields_have_the_descriptions_of_built_in_kinds() {
-        let mut document = super::super::document(&[], &[]);
+        let mut document = super::super::document(ApiRelease::Served, &[], &[]);
         add(&mut document, std::iter::once(widget()));
         let schemas = &document["components"]["schemas"];
 

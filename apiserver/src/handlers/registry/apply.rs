@@ -3,7 +3,7 @@
 
 use super::body::{ExpectedKind, json_type};
 use super::update::{self, UpdatedObject};
-use super::{WriteOutcome, create};
+use super::{WriteOutcome, create, managed};
 use crate::handlers::registry::propose::ATTEMPTS_MAX;
 use crate::resources::catalog::ServedKind;
 use crate::resources::clock;
@@ -144,6 +144,7 @@ impl ApplyConfiguration {
 
         if result.changed {
             schema::default::apply_changes(&kind.schema, &mut tree, complete.unwrap_or(&Tree::Null))?;
+            managed::drop_preview_fields(context, &kind.schema, &mut tree, stored);
             context.empties.note_labels(&tree);
 
             match stored {

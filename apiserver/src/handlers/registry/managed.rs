@@ -11,7 +11,7 @@ use crate::resources::storage::managed::reset_fields;
 use crate::state::context::RequestContext;
 use kinds::{Subresource, tree};
 use schema::fields::{self, FieldSet, ManagedUpdate, VersionedUpdate};
-use schema::{JsonObject, Tree};
+use schema::{JsonObject, Schema, Tree};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
@@ -100,10 +100,7 @@ fn record(
     old: Option<&Tree>,
 ) {
     // Otherwise the writer would own fields that are never stored.
-    context
-        .catalog
-        .gates
-        .drop_preview_fields(&kind.schema, wanted, old);
+    drop_preview_fields(context, &kind.schema, wanted, old);
 
     if sub == Subresource::None {
         context.catalog.gates.set_defaults(&kind.resource, wanted, old);
@@ -145,6 +142,18 @@ fn record(
     };
 
     fields::update_managers(&kind.schema, old, wanted, &write);
+}
+
+/// Removes the fields of the next release whose gates are off, and warns the client.
+pub(super) fn drop_preview_fields(
+    context: &RequestContext,
+    schema: &Schema,
+    wanted: &mut Tree,
+    old: Option<&Tree>,
+) {
+    if let Some(warning) = context.catalog.gates.drop_preview_fields(schema, wanted, old) {
+        context.warnings.add(warning);
+    }
 }
 
 /// Whether an object has field managers of a version.

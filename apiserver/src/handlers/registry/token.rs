@@ -45,7 +45,7 @@ pub(super) async fn create(
     };
 
     let mut wanted = body::decode_as(context, expected, &bytes, options.validation)?.tree;
-    gates.drop_preview_fields(schema, &mut wanted, None);
+    managed::drop_preview_fields(context, schema, &mut wanted, None);
     super::create::check_namespace(context, kind, &mut wanted)?;
     request::default(&mut wanted);
     managed::on_request(context, expected, Subresource::Token, &options, &mut wanted);
