@@ -5,6 +5,7 @@ import tempfile
 import unittest
 from pathlib import Path
 
+import preview
 import report
 import tables
 from gotypes import GoTypes, Named
@@ -23,6 +24,31 @@ type Box struct {
 \tcache []byte
 }
 '''
+NEXT_TYPES = '''package v1
+
+// +enum
+type Mode string
+
+const (
+\tOpen Mode = "Open"
+\tShut      = Mode("Shut")
+)
+
+type Box struct {
+\tMode *Mode `json:"mode,omitempty" protobuf:"bytes,1,opt,name=mode"`
+\t// +optional
+\t// +listType=map
+\t// +listMapKey=name
+\tLids []Lid `json:"lids" protobuf:"bytes,2,rep,name=lids"`
+}
+
+// +structType=atomic
+type Lid struct {
+\tName  string `json:"name" protobuf:"bytes,1,opt,name=name"`
+\tModes []Mode `json:"modes,omitempty" protobuf:"bytes,2,rep,name=modes"`
+}
+'''
+NEXT_MESSAGES = 'message Box {\n  mode = 1;\n  lids = 2;\n}\nmessage Lid {\n  name = 1;\n  modes = 2;\n}\n'
 MESSAGES = 'message Box {\n  optional string mode = 1;\n  map<string, int32> sizes = 2;\n}\n'
 GATES = '''# A header.
 - name: Early
@@ -108,6 +134,19 @@ class Readers(unittest.TestCase):
     def test_a_field_of_an_unknown_form_is_an_error(self) -> None:
         with self.assertRaisesRegex(SourceError, 'cannot read a field'):
             self.go_types(TYPES.replace('cache []byte', 'Width, Height int32')).fields(Named(PACKAGE, 'Box'))
+
+    def test_the_preview_has_the_new_fields_and_the_types_that_they_reach(self) -> None:
+        box, lid = 'io.k8s.api.demo.v1.Box', 'io.k8s.api.demo.v1.Lid'
+        added = preview.generate(self.go_types(NEXT_TYPES, NEXT_MESSAGES).release, {
+            'openapi-fields.tsv': [(box, '-'), (box, 'mode')],
+            'proto-fields.tsv': [('k8s.io.api.demo.v1', 'Box', 'mode')]})
+        self.assertEqual(added['openapi-fields.tsv'], [
+            (box, 'lids', f'[]{lid}', '', '', '{"list-map-keys":["name"],"list-type":"map"}'),
+            (lid, '-', 'object', '', '', '{"map-type":"atomic"}'),
+            (lid, 'modes', '[]string', '', '', '{"item-enum":["Open","Shut"]}'),
+            (lid, 'name', 'string', 'required', '""', '')])
+        self.assertEqual([row[1:4] for row in added['proto-fields.tsv']],
+                         [('Box', 'lids', '2'), ('Lid', 'modes', '2'), ('Lid', 'name', '1')])
 
     def test_a_missing_file_is_named(self) -> None:
         with self.assertRaisesRegex(SourceError, 'has no k8s.io/kubernetes/api/discovery/apis.json'):

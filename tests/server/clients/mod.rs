@@ -68,7 +68,7 @@ fn next_client_go_writes_and_reads_the_kinds_of_the_preview() -> Result<()> {
         String::from_utf8_lossy(&ended.stderr)
     );
 
-    assert_eq!(String::from_utf8(ended.stdout)?.lines().count(), 4);
+    assert_eq!(String::from_utf8(ended.stdout)?.lines().count(), 8);
     Ok(())
 }
 

@@ -1,4 +1,5 @@
-// Writes and reads the kinds that Kubernetes 1.37 makes stable with that release's client-go, in JSON and in protobuf.
+// Writes and reads the kinds that Kubernetes 1.37 makes stable, and its new fields, with that release's client-go, in JSON and
+// in protobuf.
 //
 // The arguments are a kubeconfig and a file with one object on each line. The generated clients are not used, because they would
 // compile the types of all groups.
@@ -14,8 +15,11 @@ import (
 	"strings"
 	"time"
 
+	autoscaling "k8s.io/api/autoscaling/v2"
 	certificates "k8s.io/api/certificates/v1"
+	core "k8s.io/api/core/v1"
 	resource "k8s.io/api/resource/v1"
+	storage "k8s.io/api/storage/v1"
 	migration "k8s.io/api/storagemigration/v1"
 	"k8s.io/apimachinery/pkg/api/equality"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
@@ -42,6 +46,9 @@ func must[T any](value T, err error) T {
 func client(version schema.GroupVersion, encoding string) *rest.RESTClient {
 	config := must(clientcmd.BuildConfigFromFlags("", os.Args[1]))
 	config.APIPath, config.GroupVersion, config.NegotiatedSerializer = "/apis", &version, codecs.WithoutConversion()
+	if version.Group == "" {
+		config.APIPath = "/api"
+	}
 	config.ContentType, config.AcceptContentTypes = encoding, encoding
 	return must(rest.RESTClientFor(config))
 }
@@ -64,6 +71,10 @@ func main() {
 			fmt.Println("ok", kind.Kind)
 		}
 	}
+	// The kinds are registered only now, so that the loop skips their objects in the file.
+	builder = runtime.NewSchemeBuilder(autoscaling.AddToScheme, core.AddToScheme, storage.AddToScheme)
+	must(0, builder.AddToScheme(scheme))
+	checkFields(ctx)
 }
 
 // check creates an object in each encoding, and expects its spec in a read and a watch in each.
