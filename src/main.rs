@@ -10,10 +10,8 @@ mod compose;
 use std::io::Write;
 use std::process::ExitCode;
 
+use allocator as _;
 use command::failure::Failure;
-
-#[global_allocator]
-static ALLOCATOR: allocator::Mimalloc = allocator::Mimalloc;
 
 /// A process that logs JSON also prints its failure so, because a collector reads the same stream.
 #[derive(Clone, Copy)]

@@ -16,10 +16,8 @@ use std::path::Path;
 use std::process::{Child, ChildStdout, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use allocator as _;
 use anyhow::{Context as _, Result, ensure};
-
-#[global_allocator]
-static ALLOCATOR: allocator::Mimalloc = allocator::Mimalloc;
 
 /// Size of a stored ConfigMap with 1 KiB of data.
 const VALUE_BYTES: usize = 1500;

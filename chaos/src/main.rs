@@ -3,15 +3,13 @@
 use std::process::ExitCode;
 use std::time::Instant;
 
+// A run makes many small allocations, most of which are freed soon.
+use allocator as _;
 use chaos::bugs::StoreBug;
 use chaos::sim::{self, SeedArgs, SimRun};
 use chaos::tally::SimTally;
 use chaos::trace;
 use clap::{Parser, Subcommand};
-
-/// A run makes many small allocations, most of which are freed soon.
-#[global_allocator]
-static ALLOCATOR: allocator::Mimalloc = allocator::Mimalloc;
 
 /// Number of events that are printed for a failed run.
 const TAIL: usize = 60;

@@ -1,4 +1,4 @@
-//! Every dependency that a manifest names is used, as far as a text search can tell.
+//! Every dependency that a manifest names is used, as far as a text search can tell, and packages are optimized as a whole.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -47,6 +47,23 @@ fn workspace_dependencies_are_used_by_a_crate() {
             .collect(),
         &|folder| folder == WORKSPACE,
     );
+}
+
+#[test]
+fn packages_optimize_the_crates_that_the_release_build_does_not() {
+    let text = manifest(".");
+    let overridden = named_in(&text, &|section| section == "profile.dist.package");
+
+    let (_, release) = text.split_once("[profile.release.package]\n").unwrap();
+    let release = release.lines().take_while(|line| !line.starts_with('['));
+
+    let forgotten: Vec<&str> = release
+        .filter(|line| line.contains("opt-level = 0") || line.contains("opt-level = \"z\""))
+        .filter_map(|line| line.split(' ').next())
+        .filter(|name| !overridden.iter().any(|other| other == name))
+        .collect();
+
+    assert!(forgotten.is_empty(), "[profile.dist.package] lacks {forgotten:?}");
 }
 
 #[test]

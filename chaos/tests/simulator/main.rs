@@ -4,6 +4,5 @@ mod broken;
 mod distant;
 mod seeds;
 
-/// A run makes many small allocations, most of which are freed soon.
-#[global_allocator]
-static ALLOCATOR: allocator::Mimalloc = allocator::Mimalloc;
+// A run makes many small allocations, most of which are freed soon.
+use allocator as _;

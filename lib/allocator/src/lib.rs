@@ -30,8 +30,11 @@ const MEDIUM_BYTES_MAX: usize = 80 << 10;
 /// A table inside of a block of mimalloc begins this far into a page, which tells it from a mapping.
 const INSIDE_OFFSET: usize = PAGE_BYTES / 2;
 
-/// The allocator that a binary declares as `#[global_allocator]`.
-pub struct Mimalloc;
+/// A program gets it with `use allocator as _`. Declared here, it is optimized even if the program is not.
+#[global_allocator]
+static ALLOCATOR: Mimalloc = Mimalloc;
+
+struct Mimalloc;
 
 /// Whether the kernel limits the memory that this process reserves. It is read once, because it decides how a block is freed.
 static IS_CAPPED: LazyLock<bool> = LazyLock::new(|| {
@@ -172,9 +175,6 @@ unsafe impl GlobalAlloc for Mimalloc {
 
 #[cfg(test)]
 mod tests {
-    #[global_allocator]
-    static ALLOCATOR: super::Mimalloc = super::Mimalloc;
-
     #[derive(Clone, Copy, Default, PartialEq)]
     #[repr(align(256))]
     struct Wide(u8);
