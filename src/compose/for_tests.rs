@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use access::pki::{IssuedCertificate, RenewableCertificate};
 use access::tokens::ServiceAccountSigner;
-use apiserver::{ApiServerConfig, ServerOptions, WebhookCredentials};
+use apiserver::{AdmissionFile, ApiServerConfig, ServerOptions, WebhookCredentials};
 use command::failure::{Failure, FailureContext};
 use rustls::pki_types::CertificateDer;
 
@@ -21,6 +21,8 @@ pub struct TestServer {
     pub service_ranges: Option<Vec<(IpAddr, u8)>>,
     /// What the server presents to admission webhooks.
     pub webhook_credentials: Option<WebhookCredentials>,
+    /// The file that names folders with webhooks and admission policies.
+    pub admission: Option<AdmissionFile>,
 }
 
 impl TestServer {
@@ -46,6 +48,10 @@ impl TestServer {
 
         if let Some(credentials) = self.webhook_credentials.take() {
             api.webhook_credentials = credentials;
+        }
+
+        if let Some(admission) = self.admission.take() {
+            api.admission_manifests = admission.manifests;
         }
 
         if let Some(ranges) = &self.service_ranges {

@@ -481,7 +481,9 @@ fn api_config(
     api.remotes = allowed.remotes;
     api.authorizers = allowed.authorizers;
     api.authorization_webhooks = allowed.webhooks;
-    api.webhook_credentials = config.extras.given.admission()?.1;
+    let (admission, webhook_credentials) = config.extras.given.admission()?;
+    api.admission_manifests = admission.manifests;
+    api.webhook_credentials = webhook_credentials;
     api.request_header = allowed.request_header.map(Arc::new);
     let url = format!("https://{}", config.advertise);
 

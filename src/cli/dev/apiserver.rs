@@ -456,6 +456,7 @@ impl ApiServerFlags {
             signer: None,
             service_ranges: None,
             webhook_credentials: None,
+            admission: None,
         })
     }
 }

@@ -200,7 +200,7 @@ impl ExactFlags {
 
         let (admission, credentials) = file.admission()?;
         let mut settings = self.settings()?;
-        settings.extend(admission.settings);
+        settings.extend(admission.settings.clone());
         let authentication = authentication(shared, access)?;
 
         test.options = ServerOptions {
@@ -218,6 +218,7 @@ impl ExactFlags {
         };
 
         test.webhook_credentials = Some(credentials);
+        test.admission = Some(admission);
         test.signer = self.signer()?;
         test.service_ranges = Some(ranges(shared.service_ranges)?);
         self.authorize(shared.matches.contains_id("authorization_config"), access)
