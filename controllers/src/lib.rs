@@ -74,7 +74,7 @@ pub use certificates::{CsrAuthority, CsrContents};
 pub use decoded_pods::DecodedPods;
 pub use election::LeaderElector;
 pub use metrics::ControllerMetrics;
-pub use settings::ControllerSettings;
+pub use settings::{AutoscalerSettings, ControllerSettings};
 pub use tokens::TokenGenerator;
 pub use volumes::local_storage_class;
 
@@ -298,6 +298,7 @@ fn start(
         tasks: JoinSet::new(),
         metrics: options.metrics.clone(),
         settings: options.settings,
+        gates: options.gates,
         uptime: uptime::ClusterUptime::new(),
     };
 
@@ -529,6 +530,7 @@ struct ControllerContext<'a> {
     tasks: JoinSet<()>,
     metrics: ControllerMetrics,
     settings: ControllerSettings,
+    gates: kinds::FeatureGates,
     uptime: uptime::ClusterUptime,
 }
 

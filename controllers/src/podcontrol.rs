@@ -177,7 +177,7 @@ impl PodControl {
     }
 
     /// Returns false if the pod is no longer needed.
-    async fn try_create(&self, owner: &ObjectMetadata, pod: &Value) -> Result<bool, kube::Error> {
+    pub(crate) async fn try_create(&self, owner: &ObjectMetadata, pod: &Value) -> Result<bool, kube::Error> {
         match self
             .client
             .create(&resources::PODS, (&owner.namespace, "", ""), pod)

@@ -2,6 +2,8 @@
 //!
 //! Upstream: `cmd/kube-controller-manager/app/options`.
 
+use std::time::Duration;
+
 use jiff::SignedDuration;
 
 /// The defaults are upstream's.
@@ -25,6 +27,23 @@ pub struct ControllerSettings {
     pub terminal_pods_max: usize,
     /// Whether a volume stays attached to an unhealthy node that has not unmounted it in time.
     pub disable_force_detach: bool,
+    /// The times and the tolerance of autoscalers.
+    pub autoscaler: AutoscalerSettings,
+}
+
+/// What applies to all HorizontalPodAutoscalers. The defaults are upstream's.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub struct AutoscalerSettings {
+    /// Interval at which the metrics are read.
+    pub period: Duration,
+    /// Relative difference from the target that causes no change, unless the autoscaler has its own.
+    pub tolerance: f64,
+    /// Time for which the highest recommendation holds, unless the autoscaler has its own.
+    pub downscale_window: SignedDuration,
+    /// Time after the start of a pod in which its CPU usage counts only once it is ready.
+    pub cpu_initialization: SignedDuration,
+    /// A pod that became unready within this time after its start was never ready.
+    pub readiness_delay: SignedDuration,
 }
 
 impl Default for ControllerSettings {
@@ -39,6 +58,19 @@ impl Default for ControllerSettings {
             node_prefix_v6: 64,
             terminal_pods_max: 12_500,
             disable_force_detach: false,
+            autoscaler: AutoscalerSettings::default(),
+        }
+    }
+}
+
+impl Default for AutoscalerSettings {
+    fn default() -> AutoscalerSettings {
+        AutoscalerSettings {
+            period: Duration::from_secs(15),
+            tolerance: 0.1,
+            downscale_window: SignedDuration::from_mins(5),
+            cpu_initialization: SignedDuration::from_mins(5),
+            readiness_delay: SignedDuration::from_secs(30),
         }
     }
 }

@@ -1,5 +1,7 @@
 //! Flags for the limits and rates of the controllers, with the names of upstream's kube-controller-manager.
 
+use std::time::Duration;
+
 use clap::{Args, value_parser};
 use jiff::SignedDuration;
 
@@ -32,6 +34,21 @@ pub(super) struct ControllerFlags {
     /// Keep a volume attached to an unhealthy node that has not unmounted it after six minutes.
     #[arg(long)]
     disable_force_detach_on_timeout: bool,
+    /// Interval at which autoscalers read metrics.
+    #[arg(long, default_value = "15s", value_name = "DURATION", value_parser = period)]
+    horizontal_pod_autoscaler_sync_period: Duration,
+    /// Default deviation from the target that autoscalers ignore.
+    #[arg(long, default_value = "0.1", value_name = "SHARE", value_parser = rate)]
+    horizontal_pod_autoscaler_tolerance: f64,
+    /// Default wait before autoscalers scale down.
+    #[arg(long, default_value = "5m", value_name = "DURATION", value_parser = window)]
+    horizontal_pod_autoscaler_downscale_stabilization: SignedDuration,
+    /// Age until which a pod's CPU usage counts only when ready.
+    #[arg(long, default_value = "5m", value_name = "DURATION", value_parser = window)]
+    horizontal_pod_autoscaler_cpu_initialization_period: SignedDuration,
+    /// A pod unready since before this age is still starting.
+    #[arg(long, default_value = "30s", value_name = "DURATION", value_parser = window)]
+    horizontal_pod_autoscaler_initial_readiness_delay: SignedDuration,
 }
 
 impl ControllerFlags {
@@ -46,6 +63,13 @@ impl ControllerFlags {
             node_prefix_v6: self.node_cidr_mask_size_ipv6,
             terminal_pods_max: self.terminated_pod_gc_threshold,
             disable_force_detach: self.disable_force_detach_on_timeout,
+            autoscaler: controllers::AutoscalerSettings {
+                period: self.horizontal_pod_autoscaler_sync_period,
+                tolerance: self.horizontal_pod_autoscaler_tolerance,
+                downscale_window: self.horizontal_pod_autoscaler_downscale_stabilization,
+                cpu_initialization: self.horizontal_pod_autoscaler_cpu_initialization_period,
+                readiness_delay: self.horizontal_pod_autoscaler_initial_readiness_delay,
+            },
         }
     }
 }
@@ -57,6 +81,24 @@ fn duration(text: &str) -> Result<SignedDuration, &'static str> {
         .ok()
         .filter(is_usable)
         .ok_or("it must be a positive time of less than a year, such as 60s")
+}
+
+/// An autoscaler keeps a recommendation for each period of its window, so both have a bound.
+fn period(text: &str) -> Result<Duration, &'static str> {
+    window(text)
+        .ok()
+        .filter(|time| time.as_secs() >= 1)
+        .map(SignedDuration::unsigned_abs)
+        .ok_or("it must be a time from 1s to 24h, such as 15s")
+}
+
+fn window(text: &str) -> Result<SignedDuration, &'static str> {
+    let usable = SignedDuration::ZERO..=SignedDuration::from_hours(24);
+
+    text.parse()
+        .ok()
+        .filter(|time| usable.contains(time))
+        .ok_or("it must be a time from 0s to 24h, such as 5m")
 }
 
 fn rate(text: &str) -> Result<f64, &'static str> {
@@ -102,12 +144,36 @@ mod tests {
             Some(changed)
         );
 
+        let autoscaler = controllers::AutoscalerSettings {
+            period: Duration::from_secs(1),
+            tolerance: 0.5,
+            downscale_window: SignedDuration::ZERO,
+            cpu_initialization: SignedDuration::from_secs(90),
+            readiness_delay: SignedDuration::from_secs(4),
+        };
+
+        let flags = [
+            "sync-period=1s",
+            "tolerance=0.5",
+            "downscale-stabilization=0s",
+            "cpu-initialization-period=1m30s",
+            "initial-readiness-delay=4s",
+        ];
+
+        let flags = flags
+            .map(|flag| format!("--horizontal-pod-autoscaler-{flag}"))
+            .join(" ");
+        assert_eq!(read(&flags).map(|settings| settings.autoscaler), Some(autoscaler));
+
         for flag in [
             "--node-eviction-rate=-1",
             "--secondary-node-eviction-rate=NaN",
             "--unhealthy-zone-threshold=55",
             "--node-cidr-mask-size-ipv4=31",
             "--node-startup-grace-period=0s",
+            "--horizontal-pod-autoscaler-sync-period=500ms",
+            "--horizontal-pod-autoscaler-tolerance=-0.1",
+            "--horizontal-pod-autoscaler-downscale-stabilization=-1m",
         ] {
             assert_eq!(read(flag), None, "{flag}");
         }

@@ -4,9 +4,6 @@ use jiff::{SignedDuration, Timestamp};
 
 use super::view::{AutoscalerSpec, ScalingBehavior, ScalingPolicy, ScalingRules};
 
-/// Time for which the highest recommendation holds, unless the behavior says otherwise.
-const STABILIZATION: SignedDuration = SignedDuration::from_mins(5);
-
 /// What an autoscaler recommended and did in the recent past.
 #[derive(Debug, Clone, Default)]
 pub(super) struct ScalingHistory {
@@ -78,15 +75,16 @@ impl ScalingHistory {
         self.changes.push((now, by));
     }
 
-    /// Applies the limits to a proposed number of replicas.
+    /// Applies the limits to a proposed number of replicas. `downscale_window` applies if the autoscaler has none.
     pub(super) fn limit(
         &mut self,
         spec: &AutoscalerSpec,
+        downscale_window: SignedDuration,
         current: i32,
         proposed: i32,
         now: Timestamp,
     ) -> LimitedReplicas {
-        let stable = self.stabilize(spec, current, proposed, now);
+        let stable = self.stabilize(spec, downscale_window, current, proposed, now);
 
         let able = if stable == proposed {
             (true, "ReadyForNewScale", "recommended size matches current size")
@@ -110,22 +108,29 @@ impl ScalingHistory {
         }
     }
 
-    fn stabilize(&mut self, spec: &AutoscalerSpec, current: i32, proposed: i32, now: Timestamp) -> i32 {
+    fn stabilize(
+        &mut self,
+        spec: &AutoscalerSpec,
+        downscale_window: SignedDuration,
+        current: i32,
+        proposed: i32,
+        now: Timestamp,
+    ) -> i32 {
         let window = |rules: &ScalingRules, default| {
             rules
                 .stabilization_window_seconds
                 .map_or(default, SignedDuration::from_secs)
         };
 
-        let (up, down) = spec
-            .behavior
-            .as_ref()
-            .map_or((SignedDuration::ZERO, STABILIZATION), |behavior| {
-                (
-                    window(&behavior.scale_up, SignedDuration::ZERO),
-                    window(&behavior.scale_down, STABILIZATION),
-                )
-            });
+        let (up, down) =
+            spec.behavior
+                .as_ref()
+                .map_or((SignedDuration::ZERO, downscale_window), |behavior| {
+                    (
+                        window(&behavior.scale_up, SignedDuration::ZERO),
+                        window(&behavior.scale_down, downscale_window),
+                    )
+                });
 
         self.recommendations
             .retain(|(at, _)| now.duration_since(*at) < up.max(down));

@@ -19,7 +19,7 @@ use super::view::{
     CrossVersionObjectReference, CustomMetricSource, MetricIdentifier, MetricSpec, MetricValue, Pod,
     PodMetrics, ResourceMetricSource,
 };
-use crate::{ownership, resources};
+use crate::{AutoscalerSettings, ownership, resources};
 
 const CUSTOM: &str = "custom.metrics.k8s.io";
 const EXTERNAL: &str = "external.metrics.k8s.io";
@@ -27,6 +27,7 @@ const EXTERNAL: &str = "external.metrics.k8s.io";
 /// What all metrics of an autoscaler are compared with.
 pub(super) struct MetricQuery<'a> {
     pub(super) client: &'a Client,
+    pub(super) settings: &'a AutoscalerSettings,
     pub(super) namespace: &'a str,
     /// Selects the pods of the target.
     pub(super) selector: &'a str,
@@ -196,6 +197,7 @@ impl MetricQuery<'_> {
         }
 
         propose(
+            self.settings,
             source,
             self.wanted,
             (self.pods, &usage.items),

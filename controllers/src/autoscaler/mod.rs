@@ -7,6 +7,7 @@
 
 mod limits;
 mod metrics;
+mod monitor;
 mod proposal;
 mod status;
 #[cfg(test)]
@@ -20,35 +21,41 @@ use std::time::Duration;
 
 use api_objects::tree::str_at;
 use controller_runtime::{
-    Action, Cache, Client, EventRecorder, EventType, ObjectKey, ObjectReference, ObjectView as _, Reconcile,
-    ResourceType, WatchSource, WorkQueue, failure,
+    Action, Cache, Client, EventRecorder, EventType, Expectations, ObjectKey, ObjectReference,
+    ObjectView as _, Reconcile, ResourceType, WatchSource, WorkQueue, failure,
 };
 use json_tree::{Value, json};
+use kinds::gates::GatedBehavior;
 use kinds::selector::ParsedLabelSelector;
+use tokio::time::Instant;
 use values::quantity;
 
 use self::limits::{ScalingHistory, minimum};
 use self::metrics::{MetricError, MetricQuery, resource_of};
+use self::monitor::AutoscalerMonitor;
 use self::proposal::ScalingTolerance;
 use self::status::AutoscalerStatus;
 use self::view::{AutoscalerSpec, CrossVersionObjectReference, HorizontalPodAutoscaler, Pod};
 use crate::views::WithTree;
-use crate::{ControllerContext, resources};
+use crate::{AutoscalerSettings, ControllerContext, resources};
 
 const WORKERS: usize = 5;
-/// Interval at which the metrics are read.
-const PERIOD: Duration = Duration::from_secs(15);
+/// Pause until the next attempt if the cache lacks a write of this controller.
+const LAG_PAUSE: Duration = Duration::from_secs(1);
 /// Attempts to write the number of replicas.
 const WRITES_MAX: u32 = 5;
-/// Relative difference from the target that causes no change by default.
-const TOLERANCE: f64 = 0.1;
 
 type CachedAutoscaler = WithTree<HorizontalPodAutoscaler>;
 
 struct AutoscalerController {
     client: Client,
     recorder: EventRecorder,
+    monitor: AutoscalerMonitor,
+    settings: AutoscalerSettings,
+    gates: kinds::FeatureGates,
     scalers: Cache<CachedAutoscaler>,
+    /// The writes to the status of an autoscaler.
+    status_written: Expectations,
     histories: Mutex<BTreeMap<ObjectKey, ScalingHistory>>,
     /// The pod selector of each autoscaler's target. It is known once the autoscaler has needed metrics.
     selectors: Mutex<BTreeMap<ObjectKey, ParsedLabelSelector>>,
@@ -56,12 +63,16 @@ struct AutoscalerController {
 
 pub(crate) fn start(context: &mut ControllerContext<'_>) {
     let scalers = Cache::<CachedAutoscaler>::new();
-    let queue = WorkQueue::with_retry_max(PERIOD);
+    let settings = context.settings.autoscaler;
+    let queue = WorkQueue::with_retry_max(settings.period);
     let changed = queue.clone();
 
     scalers.on_change(move |change| {
         // The controller's own writes change only the status.
-        let spec = |scaler: &Arc<CachedAutoscaler>| (scaler.metadata.uid.clone(), scaler.spec.clone());
+        let spec = |scaler: &Arc<CachedAutoscaler>| {
+            let metadata = &scaler.metadata;
+            (metadata.uid.clone(), metadata.generation, scaler.spec.clone())
+        };
 
         if change.old.map(spec) != change.new.map(spec) {
             changed.add(change.latest().metadata().key());
@@ -76,7 +87,11 @@ pub(crate) fn start(context: &mut ControllerContext<'_>) {
     let controller = AutoscalerController {
         client,
         recorder,
+        monitor: AutoscalerMonitor::new(&context.metrics, &scalers),
+        settings,
+        gates: context.gates,
         scalers,
+        status_written: Expectations::default(),
         histories: Mutex::default(),
         selectors: Mutex::default(),
     };
@@ -90,7 +105,15 @@ impl Reconcile for AutoscalerController {
     }
 
     async fn reconcile(&self, key: &ObjectKey) -> Result<Action, kube::Error> {
+        // The cache is checked before it is read, so that the object is at least as new as the check has found.
+        let is_fresh = !self.gates.enables(GatedBehavior::AwaitAutoscalerStatus)
+            || self
+                .status_written
+                .satisfied(key, &self.scalers, controller_runtime::clock::now());
+
         let Some(scaler) = self.scalers.get(key) else {
+            self.status_written.forget(key);
+
             self.histories
                 .lock()
                 .unwrap_or_else(PoisonError::into_inner)
@@ -104,26 +127,33 @@ impl Reconcile for AutoscalerController {
             return Ok(Action::AwaitChange);
         };
 
-        let mut status = AutoscalerStatus::of(&scaler.tree);
+        if !is_fresh {
+            self.monitor.skipped();
+            return Ok(Action::RequeueAfter(LAG_PAUSE));
+        }
+
+        let began = Instant::now();
+        let mut status = AutoscalerStatus::of(&scaler.tree, self.generation(&scaler));
         let failed = self.scale(&scaler, &mut status).await.err();
+        let change = status.change;
+        let written = self.write_status(&scaler, status).await;
 
-        if let Some(object) = status.into_object(&scaler.tree) {
-            let place = (key.namespace.as_str(), key.name.as_str(), "status");
+        let has_failed = failed.is_some() || written.is_err();
+        self.monitor
+            .reconciled(&scaler.spec, change, has_failed, began.elapsed());
 
-            match self.client.update(&resources::AUTOSCALERS, place, &object).await {
-                Err(error) if failure::is_not_found(&error) => return Ok(Action::AwaitChange),
-                Err(error) if failure::is_conflict(&error) => return Ok(Action::Retry),
-                Err(error) => {
-                    self.event(
-                        &scaler,
-                        EventType::Warning,
-                        "FailedUpdateStatus",
-                        failure::message(&error),
-                    );
-
-                    return Err(error);
-                }
-                Ok(_) => {}
+        match written {
+            Ok(()) => {}
+            Err(error) if failure::is_not_found(&error) => return Ok(Action::AwaitChange),
+            Err(error) if failure::is_conflict(&error) => return Ok(Action::Retry),
+            Err(error) => {
+                self.event(
+                    &scaler,
+                    EventType::Warning,
+                    "FailedUpdateStatus",
+                    failure::message(&error),
+                );
+                return Err(error);
             }
         }
 
@@ -131,7 +161,7 @@ impl Reconcile for AutoscalerController {
             self.event(&scaler, EventType::Warning, reason, message);
         }
 
-        Ok(Action::RequeueAfter(PERIOD))
+        Ok(Action::RequeueAfter(self.settings.period))
     }
 }
 
@@ -213,7 +243,10 @@ impl AutoscalerController {
                 "All metrics below target".to_owned()
             };
 
-            let limited = self.history(scaler, |history| history.limit(spec, current, replicas, now));
+            let window = self.settings.downscale_window;
+            let limited = self.history(scaler, |history| {
+                history.limit(spec, window, current, replicas, now)
+            });
             status.verdict("AbleToScale", limited.able);
             status.verdict("ScalingLimited", limited.limited);
             (limited.replicas, reason, proposed.failure)
@@ -231,6 +264,40 @@ impl AutoscalerController {
         zero::note(&scaler.tree, wanted, status);
         status.counts(current, wanted);
         failure.map_or(Ok(()), Err)
+    }
+
+    /// The generation that the status names. An autoscaler from before the gate has none until its spec changes.
+    fn generation(&self, scaler: &CachedAutoscaler) -> Option<i64> {
+        let generation = scaler.metadata.generation;
+        let is_counted = self.gates.enables(GatedBehavior::CountAutoscalerGenerations);
+
+        (is_counted && generation > 0).then_some(generation)
+    }
+
+    /// Writes the status if it has changed.
+    async fn write_status(
+        &self,
+        scaler: &CachedAutoscaler,
+        status: AutoscalerStatus,
+    ) -> Result<(), kube::Error> {
+        let Some(object) = status.into_object(&scaler.tree) else {
+            return Ok(());
+        };
+
+        let key = scaler.metadata.key();
+        let place = (key.namespace.as_str(), key.name.as_str(), "status");
+        let written = self
+            .client
+            .update(&resources::AUTOSCALERS, place, &object)
+            .await?;
+
+        self.status_written.wrote(
+            &key,
+            written.metadata.position(),
+            controller_runtime::clock::now(),
+        );
+
+        Ok(())
     }
 
     fn history<T>(&self, scaler: &CachedAutoscaler, change: impl FnOnce(&mut ScalingHistory) -> T) -> T {
@@ -274,7 +341,8 @@ impl AutoscalerController {
 
         let text = format!("the HPA controller was able to update the target scale to {replicas}");
         status.set("AbleToScale", true, "SucceededRescale", &text);
-        status.rescaled(controller_runtime::clock::now());
+        let change = replicas.cmp(&self::replicas(scale, "spec"));
+        status.rescaled(change, controller_runtime::clock::now());
         let text = format!("New size: {replicas}; reason: {reason}");
         self.event(scaler, EventType::Normal, "SuccessfulRescale", text);
         Ok(())
@@ -327,12 +395,13 @@ impl AutoscalerController {
 
         let question = MetricQuery {
             client: &self.client,
+            settings: &self.settings,
             namespace: &scaler.metadata.namespace,
             selector: str_at(scale, "status.selector"),
             pods: &pods,
             wanted: replicas(scale, "spec"),
             current: replicas(scale, "status"),
-            tolerance: tolerance(&scaler.spec),
+            tolerance: tolerance(&scaler.spec, self.settings.tolerance),
         };
 
         let metrics = &scaler.spec.metrics;
@@ -341,7 +410,15 @@ impl AutoscalerController {
         let mut current = Vec::new();
 
         for metric in metrics {
-            match question.ask(metric).await {
+            let began = Instant::now();
+            let answer = question.ask(metric).await;
+            let change = answer
+                .as_ref()
+                .ok()
+                .map(|answer| answer.replicas.cmp(&question.wanted));
+            self.monitor.computed(metric, change, began.elapsed());
+
+            match answer {
                 Ok(answer) => {
                     current.push(answer.status);
 
@@ -484,10 +561,10 @@ fn replicas(scale: &Value, part: &str) -> i32 {
         .unwrap_or(0)
 }
 
-fn tolerance(spec: &AutoscalerSpec) -> ScalingTolerance {
+fn tolerance(spec: &AutoscalerSpec, default: f64) -> ScalingTolerance {
     let of = |text: Option<&String>| {
         let value = text.and_then(|text| quantity::Quantity::parse(text).ok());
-        value.map_or(TOLERANCE, |value| value.as_f64())
+        value.map_or(default, |value| value.as_f64())
     };
 
     let behavior = spec.behavior.as_ref();

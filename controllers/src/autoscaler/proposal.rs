@@ -6,11 +6,7 @@ use jiff::{SignedDuration, Timestamp};
 use values::quantity;
 
 use super::view::{Pod, PodMetrics, ResourceMetricSource};
-
-/// Time after the start of a pod in which its CPU usage counts only once it is ready.
-const INITIALIZATION: SignedDuration = SignedDuration::from_mins(5);
-/// A pod that became unready within this time after its start was never ready.
-const READINESS_DELAY: SignedDuration = SignedDuration::from_secs(30);
+use crate::AutoscalerSettings;
 
 const NO_PODS: &str = "no pods returned by selector while calculating replica count";
 
@@ -55,8 +51,12 @@ struct PodSample {
 
 type PodSamples<'a> = BTreeMap<&'a str, PodSample>;
 
+/// Says whether the sample of a pod may still be that of its start.
+type StartupTest<'a> = &'a dyn Fn(&Pod, &PodSample) -> bool;
+
 /// `current` is the number of replicas, and `pods` are those that the target selects.
 pub(super) fn propose(
+    settings: &AutoscalerSettings,
     metric: &ResourceMetricSource,
     current: i32,
     (pods, usage): (&[Pod], &[PodMetrics]),
@@ -79,11 +79,11 @@ pub(super) fn propose(
 
     compare(
         samples(metric, usage),
-        (target, &metric.name),
+        target,
         current,
         (pods, &requests),
         tolerance,
-        now,
+        &|pod, sample| metric.name == "cpu" && is_starting(settings, pod, sample, now),
     )
 }
 
@@ -109,11 +109,11 @@ pub(super) fn propose_average(
 
     compare(
         samples,
-        (UsageTarget::Average(target), ""),
+        UsageTarget::Average(target),
         current,
         (pods, &none),
         tolerance,
-        Timestamp::MIN,
+        &|_, _| false,
     )
 }
 
@@ -173,17 +173,17 @@ type RequestsByPod<'a> = BTreeMap<&'a str, i64>;
 /// `requests` is called only if there are samples.
 fn compare<'a>(
     mut samples: PodSamples<'a>,
-    (target, resource): (UsageTarget, &str),
+    target: UsageTarget,
     current: i32,
     (pods, requests): (&'a [Pod], &dyn Fn() -> Result<RequestsByPod<'a>, String>),
     tolerance: ScalingTolerance,
-    now: Timestamp,
+    is_starting: StartupTest<'_>,
 ) -> Result<ReplicaProposal, String> {
     if pods.is_empty() {
         return Err(NO_PODS.to_owned());
     }
 
-    let groups = GroupedPods::of(pods, &samples, resource, now);
+    let groups = GroupedPods::of(pods, &samples, is_starting);
     samples.retain(|name, _| !groups.ignored.contains(name) && !groups.unready.contains(name));
 
     if samples.is_empty() {
@@ -293,7 +293,7 @@ struct GroupedPods<'a> {
 }
 
 impl<'a> GroupedPods<'a> {
-    fn of(pods: &'a [Pod], samples: &PodSamples<'_>, resource: &str, now: Timestamp) -> GroupedPods<'a> {
+    fn of(pods: &'a [Pod], samples: &PodSamples<'_>, is_starting: StartupTest<'_>) -> GroupedPods<'a> {
         let mut groups = GroupedPods::default();
 
         for pod in pods {
@@ -304,7 +304,7 @@ impl<'a> GroupedPods<'a> {
             } else if pod.status.phase == "Pending" {
                 groups.unready.insert(name);
             } else if let Some(sample) = samples.get(name) {
-                if resource == "cpu" && is_starting(pod, sample, now) {
+                if is_starting(pod, sample) {
                     groups.unready.insert(name);
                 } else {
                     groups.ready += 1;
@@ -363,7 +363,7 @@ impl<'a> GroupedPods<'a> {
 }
 
 /// Whether the CPU usage of a pod may still be that of its start.
-fn is_starting(pod: &Pod, sample: &PodSample, now: Timestamp) -> bool {
+fn is_starting(settings: &AutoscalerSettings, pod: &Pod, sample: &PodSample, now: Timestamp) -> bool {
     let Some(ready) = pod.ready_condition() else {
         return true;
     };
@@ -374,10 +374,10 @@ fn is_starting(pod: &Pod, sample: &PodSample, now: Timestamp) -> bool {
 
     let changed = ready.last_transition_time.unwrap_or(Timestamp::MIN);
 
-    if now.duration_since(started) < INITIALIZATION {
+    if now.duration_since(started) < settings.cpu_initialization {
         ready.status == "False" || sample.timestamp.duration_since(changed) < sample.window
     } else {
-        ready.status == "False" && changed.duration_since(started) < READINESS_DELAY
+        ready.status == "False" && changed.duration_since(started) < settings.readiness_delay
     }
 }
 

@@ -1,5 +1,7 @@
 //! Collects the status of an autoscaler while it is computed.
 
+use std::cmp::Ordering;
+
 use api_objects::tree::at;
 use jiff::Timestamp;
 use json_tree::{Value, json};
@@ -7,24 +9,38 @@ use values::time;
 
 use super::limits::ScalingCondition;
 
-pub(super) struct AutoscalerStatus(Value);
+const OBSERVED: &str = "observedGeneration";
+
+pub(super) struct AutoscalerStatus {
+    fields: Value,
+    /// The generation that the status and each new condition name.
+    generation: Option<i64>,
+    /// How the replicas that this reconciliation has written compare with the earlier ones.
+    pub(super) change: Ordering,
+}
 
 impl AutoscalerStatus {
     /// The status of an object as the start of the new one.
-    pub(super) fn of(tree: &Value) -> AutoscalerStatus {
-        let mut status = at(tree, "status").cloned().unwrap_or_else(|| json!({}));
+    pub(super) fn of(tree: &Value, generation: Option<i64>) -> AutoscalerStatus {
+        let mut fields = stored(tree);
 
-        if !status["conditions"].is_array() {
-            status["conditions"] = json!([]);
+        if let Some(generation) = generation {
+            fields[OBSERVED] = json!(generation);
+        } else if let Some(fields) = fields.as_object_mut() {
+            fields.remove(OBSERVED);
         }
 
-        AutoscalerStatus(status)
+        AutoscalerStatus {
+            fields,
+            generation,
+            change: Ordering::Equal,
+        }
     }
 
     pub(super) fn set(&mut self, kind: &str, is_true: bool, reason: &str, message: &str) {
         let status = if is_true { "True" } else { "False" };
 
-        let conditions = self.0["conditions"]
+        let conditions = self.fields["conditions"]
             .as_array_mut()
             .expect("a list since the start");
 
@@ -35,9 +51,13 @@ impl AutoscalerStatus {
             _ => time::format(controller_runtime::clock::now()).into(),
         };
 
-        let condition = json!({
+        let mut condition = json!({
             "type": kind, "status": status, "reason": reason, "message": message, "lastTransitionTime": changed,
         });
+
+        if let Some(generation) = self.generation {
+            condition[OBSERVED] = json!(generation);
+        }
 
         match old {
             Some(at) => conditions[at] = condition,
@@ -50,45 +70,57 @@ impl AutoscalerStatus {
     }
 
     pub(super) fn counts(&mut self, current: i32, desired: i32) {
-        self.0["currentReplicas"] = json!(current);
-        self.0["desiredReplicas"] = json!(desired);
+        self.fields["currentReplicas"] = json!(current);
+        self.fields["desiredReplicas"] = json!(desired);
 
         // The server omits a zero here, so that the status would differ in each period.
-        if let Some(fields) = self.0.as_object_mut().filter(|_| current == 0) {
+        if let Some(fields) = self.fields.as_object_mut().filter(|_| current == 0) {
             fields.remove("currentReplicas");
         }
     }
 
     pub(super) fn desired(&self) -> i32 {
-        self.0["desiredReplicas"]
+        self.fields["desiredReplicas"]
             .as_i64()
             .and_then(|count| i32::try_from(count).ok())
             .unwrap_or(0)
     }
 
     pub(super) fn metrics(&mut self, current: Vec<Value>) {
-        self.0["currentMetrics"] = Value::Array(current);
+        self.fields["currentMetrics"] = Value::Array(current);
     }
 
     /// The values belong to a reconciliation in which the metrics were read.
     pub(super) fn forget_metrics(&mut self) {
-        if let Some(metrics) = self.0.get_mut("currentMetrics") {
+        if let Some(metrics) = self.fields.get_mut("currentMetrics") {
             *metrics = Value::Null;
         }
     }
 
-    pub(super) fn rescaled(&mut self, now: Timestamp) {
-        self.0["lastScaleTime"] = time::format(now).into();
+    pub(super) fn rescaled(&mut self, change: Ordering, now: Timestamp) {
+        self.change = change;
+        self.fields["lastScaleTime"] = time::format(now).into();
     }
 
     /// The object with the status. `None` if it has it already.
     pub(super) fn into_object(self, tree: &Value) -> Option<Value> {
-        if AutoscalerStatus::of(tree).0 == self.0 {
+        if stored(tree) == self.fields {
             return None;
         }
 
         let mut object = tree.clone();
-        object["status"] = self.0;
+        object["status"] = self.fields;
         Some(object)
     }
+}
+
+/// The status of an object, with a list of conditions.
+fn stored(tree: &Value) -> Value {
+    let mut status = at(tree, "status").cloned().unwrap_or_else(|| json!({}));
+
+    if !status["conditions"].is_array() {
+        status["conditions"] = json!([]);
+    }
+
+    status
 }

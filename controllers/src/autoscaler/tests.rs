@@ -7,9 +7,11 @@ use super::limits::ScalingHistory;
 use super::metrics::MetricQuery;
 use super::proposal::{ReplicaProposal, ScalingTolerance, propose};
 use super::view::{AutoscalerSpec, Pod, PodMetrics, ResourceMetricSource};
+use crate::AutoscalerSettings;
 use crate::described::{self, Described};
 
 const TOLERANCE: ScalingTolerance = ScalingTolerance { up: 0.1, down: 0.1 };
+const WINDOW: SignedDuration = SignedDuration::from_mins(5);
 
 fn at(second: i64) -> Timestamp {
     Timestamp::from_second(second).unwrap()
@@ -49,7 +51,15 @@ fn check(pods: &str, percent: i64, expect: (i32, i64)) {
         from(json!({ "name": "cpu", "target": { "averageUtilization": percent } }));
 
     let current = i32::try_from(all.len()).unwrap();
-    let proposal = propose(&metric, current, (&all, &usage), TOLERANCE, at(3600)).unwrap();
+    let proposal = propose(
+        &AutoscalerSettings::default(),
+        &metric,
+        current,
+        (&all, &usage),
+        TOLERANCE,
+        at(3600),
+    )
+    .unwrap();
 
     let ReplicaProposal {
         replicas,
@@ -95,9 +105,16 @@ fn the_request_of_a_pod_counts_before_those_of_its_containers() {
         let usage: [PodMetrics; 1] = [from(json!({ "containers": [{ "usage": { "memory": "10" } }] }))];
         let metric = from(json!({ "name": "memory", "target": { "averageUtilization": 50 } }));
 
-        propose(&metric, 1, (&pods, &usage), TOLERANCE, at(0))
-            .ok()
-            .and_then(|proposal| proposal.utilization)
+        propose(
+            &AutoscalerSettings::default(),
+            &metric,
+            1,
+            (&pods, &usage),
+            TOLERANCE,
+            at(0),
+        )
+        .ok()
+        .and_then(|proposal| proposal.utilization)
     };
 
     assert_eq!(
@@ -147,9 +164,37 @@ fn beside(other: Value, container: &str) -> Option<i64> {
     let metric =
         from(json!({ "name": "cpu", "container": container, "target": { "averageUtilization": 50 } }));
 
-    propose(&metric, 2, (&pods, &usage), TOLERANCE, at(3600))
-        .ok()?
-        .utilization
+    propose(
+        &AutoscalerSettings::default(),
+        &metric,
+        2,
+        (&pods, &usage),
+        TOLERANCE,
+        at(3600),
+    )
+    .ok()?
+    .utilization
+}
+
+#[test]
+fn the_settings_say_how_long_a_pod_is_starting() {
+    // The pod started at second 0 and has been unready since second 60. It is now second 120.
+    let unready = json!({ "type": "Ready", "status": "False", "lastTransitionTime": at(60).to_string() });
+    let status = json!({ "phase": "Running", "startTime": at(0).to_string(), "conditions": [unready] });
+    let pods: [Pod; 1] = [from(json!({ "status": status }))];
+    let usage: [PodMetrics; 1] = [from(json!({ "containers": [{ "usage": { "cpu": "1" } }] }))];
+    let metric = from(json!({ "name": "cpu", "target": { "averageValue": "1" } }));
+
+    for (initialization, delay, counts) in [(300, 30, false), (100, 30, true), (100, 90, false)] {
+        let settings = AutoscalerSettings {
+            cpu_initialization: SignedDuration::from_secs(initialization),
+            readiness_delay: SignedDuration::from_secs(delay),
+            ..AutoscalerSettings::default()
+        };
+
+        let proposal = propose(&settings, &metric, 1, (&pods, &usage), TOLERANCE, at(120));
+        assert_eq!(proposal.is_ok(), counts, "{settings:?}");
+    }
 }
 
 #[test]
@@ -192,7 +237,7 @@ fn limits(spec: Value, mut current: i32, steps: &[(i64, i32, i32, &str)]) {
     history.begin(current, at(0));
 
     for (second, proposed, expect, reason) in steps {
-        let limited = history.limit(&spec, current, *proposed, at(*second));
+        let limited = history.limit(&spec, WINDOW, current, *proposed, at(*second));
 
         assert_eq!(
             (limited.replicas, limited.limited.1),
@@ -290,7 +335,13 @@ fn the_history_is_short() {
     let mut history = ScalingHistory::default();
 
     for second in 0..1000 {
-        history.limit(&spec, 1, 1, at(0) + SignedDuration::from_secs(second * 15));
+        history.limit(
+            &spec,
+            WINDOW,
+            1,
+            1,
+            at(0) + SignedDuration::from_secs(second * 15),
+        );
     }
 
     assert!(format!("{history:?}").len() < 4000);
@@ -351,6 +402,7 @@ async fn ask(metric: Value) -> String {
 
     let question = MetricQuery {
         client: &controller_runtime::Client::new(kube::Client::new(tower::service_fn(answer), "a")),
+        settings: &AutoscalerSettings::default(),
         namespace: "a",
         selector: "app=web",
         pods: &pods,

@@ -15,11 +15,12 @@ use jiff::{SignedDuration, Timestamp};
 use json_tree::{Value, json};
 
 use self::plan::{CronJobView, SCHEDULED};
+use crate::metrics::MetricDescriptor;
 use crate::ownership::write_status;
 use crate::views::WithText;
 use crate::views::batch::{CronJob, CronJobStatus, Job, JobReference};
 use crate::views::pod::controlled_by;
-use crate::{ControllerContext, resources};
+use crate::{ControllerContext, ControllerMetrics, resources};
 
 const WORKERS: usize = 5;
 /// Pause until the next attempt if a cache lacks a write of this controller.
@@ -27,9 +28,18 @@ const LAG_PAUSE: Duration = Duration::from_secs(1);
 /// Added to the scheduled time, so that it has passed when the key is reconciled.
 const MARGIN: SignedDuration = SignedDuration::from_millis(100);
 
+const CREATION_SKEW: MetricDescriptor = MetricDescriptor {
+    name: "cronjob_controller_job_creation_skew_duration_seconds",
+    help: "Time from the scheduled time of a job to its creation.",
+    labels: &[],
+};
+
+const SKEW_BOUNDS: [f64; 10] = [1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 128.0, 256.0, 512.0];
+
 struct CronJobController {
     client: Client,
     recorder: EventRecorder,
+    metrics: ControllerMetrics,
     cronjobs: Cache<WithText<CronJob>>,
     jobs: Cache<WithText<Job>>,
     jobs_written: Expectations,
@@ -64,6 +74,7 @@ pub(crate) fn start(
     let controller = Arc::new(CronJobController {
         recorder: context.recorder(&client, "cronjob-controller"),
         client,
+        metrics: context.metrics.clone(),
         cronjobs: cronjobs.clone(),
         jobs: jobs.clone(),
         jobs_written: Expectations::default(),
@@ -250,6 +261,11 @@ impl CronJobController {
         };
 
         let metadata = written.metadata;
+        let created = metadata
+            .creation_timestamp
+            .unwrap_or_else(controller_runtime::clock::now);
+        let skew = created.duration_since(at).as_secs_f64();
+        self.metrics.observe(&CREATION_SKEW, &SKEW_BOUNDS, &[], skew);
 
         self.jobs_written
             .wrote(&key, metadata.position(), controller_runtime::clock::now());

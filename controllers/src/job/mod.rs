@@ -4,13 +4,14 @@
 
 mod abandoned;
 mod indexes;
+mod metrics;
 mod plan;
 mod policy;
 
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -19,15 +20,18 @@ use controller_runtime::{
     Action, Cache, Client, DeleteOptions, Expectations, LabelSelector, ObjectKey, ObjectView as _, PatchKind,
     Reconcile, WorkQueue, failure,
 };
+use futures::FutureExt as _;
 use jiff::{SignedDuration, Timestamp};
 use json_tree::{Value, json};
+use tokio::time::Instant;
 
+use self::metrics::{JobMetrics, SyncAction};
 use self::plan::backoff::JobBackoff;
 use self::plan::index_limits::{FAILURES, IGNORED};
 use self::plan::{FINALIZER, INDEX, JobView, NewJobPod};
 use crate::ownership::{claim_pods, owners_of, pod_of, write_status};
 use crate::podcontrol::{self, PodControl};
-use crate::views::batch::Job;
+use crate::views::batch::{Job, JobStatus};
 use crate::views::{Pod, WithText};
 use crate::{ControllerContext, resources};
 
@@ -48,17 +52,31 @@ struct JobController {
     job_written: Expectations,
     /// For each job that runs, its uid and its recent failures.
     backoffs: Mutex<BTreeMap<ObjectKey, (String, JobBackoff)>>,
+    metrics: JobMetrics,
     queue: WorkQueue,
 }
 
 pub(crate) fn start(context: &mut ControllerContext<'_>, jobs: &Cache<JobWithText>, pods: &Cache<Pod>) {
     let queue = WorkQueue::new();
+    let metrics = JobMetrics(context.metrics.clone());
     let changed = queue.clone();
-    jobs.on_change(move |change| changed.add(change.latest().metadata().key()));
+    let of_jobs = metrics.clone();
+
+    jobs.on_change(move |change| {
+        if change.old.is_none() {
+            of_jobs.job_added(change.latest());
+        }
+
+        changed.add(change.latest().metadata().key());
+    });
+
     let touched = queue.clone();
     let owners = jobs.clone();
+    let of_pods = metrics.clone();
 
     pods.on_change(move |change| {
+        of_pods.pod_changed(change.old.map(Arc::as_ref), change.new.map(Arc::as_ref));
+
         for key in owners_of(change, &resources::JOBS.kind, &owners, |job| {
             job.spec.selector.as_ref()
         }) {
@@ -77,6 +95,7 @@ pub(crate) fn start(context: &mut ControllerContext<'_>, jobs: &Cache<JobWithTex
         pods: pods.clone(),
         job_written: Expectations::default(),
         backoffs: Mutex::default(),
+        metrics,
         queue: queue.clone(),
     });
 
@@ -107,10 +126,35 @@ impl Reconcile for JobController {
             return Ok(Action::AwaitChange);
         }
 
-        let fresh =
-            self.job_written.satisfied(key, &self.jobs, now) && self.control.fresh(key, &self.pods, now);
+        let began = Instant::now();
+        let mut action = SyncAction::Reconciling;
+        let result = self.sync(key, &job, now, &mut action).await;
+        self.metrics.synced(&job, action, result.is_ok(), began.elapsed());
 
-        if !fresh {
+        result
+    }
+}
+
+impl JobController {
+    /// Plans and executes the next step of a job that runs. `action` is set as soon as the plan exists.
+    async fn sync(
+        &self,
+        key: &ObjectKey,
+        job: &JobWithText,
+        now: Timestamp,
+        action: &mut SyncAction,
+    ) -> Result<Action, kube::Error> {
+        let is_current =
+            |cached: Arc<JobWithText>| cached.metadata.resource_version == job.metadata.resource_version;
+
+        // The cache may have got the last write only after the job was read from it.
+        if !self.job_written.satisfied(key, &self.jobs, now) || !self.jobs.get(key).is_some_and(is_current) {
+            self.metrics.skipped("batch", "jobs");
+            return Ok(Action::RequeueAfter(LAG_PAUSE));
+        }
+
+        if !self.control.fresh(key, &self.pods, now) {
+            self.metrics.skipped("", "pods");
             return Ok(Action::RequeueAfter(LAG_PAUSE));
         }
 
@@ -131,13 +175,14 @@ impl Reconcile for JobController {
         let backoff = before.unwrap_or_default().1;
 
         let view = JobView {
-            job: &job,
+            job,
             pods: owned.iter().map(Arc::as_ref).collect(),
             backoff,
             now,
         };
 
         let step = plan::plan(&view);
+        *action = SyncAction::of(&step);
 
         self.backoffs()
             .insert(key.clone(), (job.metadata.uid.clone(), step.backoff.clone()));
@@ -150,19 +195,22 @@ impl Reconcile for JobController {
             );
         }
 
-        self.execute(&job, step).await?;
+        self.execute(job, &owned, step).await?;
         unclaimed.map_or(Ok(Action::AwaitChange), Err)
     }
-}
 
-impl JobController {
     fn backoffs(&self) -> MutexGuard<'_, BTreeMap<ObjectKey, (String, JobBackoff)>> {
         self.backoffs.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Executes a step. The status is written first, because it must contain the terminal pods before their
     /// finalizers are removed.
-    async fn execute(&self, job: &JobWithText, step: plan::JobPlan) -> Result<(), kube::Error> {
+    async fn execute(
+        &self,
+        job: &JobWithText,
+        pods: &[Arc<Pod>],
+        step: plan::JobPlan,
+    ) -> Result<(), kube::Error> {
         let key = job.metadata().key();
 
         if step.status != job.status {
@@ -177,6 +225,8 @@ impl JobController {
             if let Some(position) = written {
                 self.job_written
                     .wrote(&key, position, controller_runtime::clock::now());
+
+                self.metrics.status_written(job, &step.status);
             }
         }
 
@@ -189,6 +239,7 @@ impl JobController {
         let answers = futures::future::join_all(releases).await;
         let mut delete = step.delete;
         let mut released = Ok(());
+        let mut untracked = BTreeSet::new();
 
         for (name, answer) in step.release.iter().zip(answers) {
             // A surplus pod that is deleted with its finalizer would count as failed.
@@ -196,14 +247,30 @@ impl JobController {
                 delete.retain(|(other, _)| other != name);
             }
 
+            if answer.is_ok() {
+                untracked.insert(name);
+            }
+
             released = released.and(answer);
         }
 
+        for pod in pods.iter().filter(|pod| untracked.contains(&pod.metadata.name)) {
+            self.metrics.pod_released(job, pod);
+        }
+
         let deleted = self.control.delete_all(job.metadata(), delete).await;
-        self.create(job, &step.create).await.and(deleted).and(released)
+        self.create(job, &step.status, &step.create)
+            .await
+            .and(deleted)
+            .and(released)
     }
 
-    async fn create(&self, job: &JobWithText, new: &[NewJobPod]) -> Result<(), kube::Error> {
+    async fn create(
+        &self,
+        job: &JobWithText,
+        status: &JobStatus,
+        new: &[NewJobPod],
+    ) -> Result<(), kube::Error> {
         if new.is_empty() {
             return Ok(());
         }
@@ -211,14 +278,27 @@ impl JobController {
         let common = common_pod(job);
         let pods = podcontrol::burst(new.iter().map(|new| pod(common.clone(), job, new)));
 
-        if plan::is_indexed(job) {
-            return self.control.create_distinct(job.metadata(), &pods).await;
-        }
+        // The server may refuse the pod of one index and accept the next. Other pods are equal.
+        let failures_max = if plan::is_indexed(job) {
+            podcontrol::FAILURES_MAX
+        } else {
+            1
+        };
 
-        self.control
-            .create_all(job.metadata(), &pods.iter().collect::<Vec<_>>())
-            .await
-            .map(drop)
+        let requests = pods.iter().map(|pod| self.create_pod(job, status, pod).boxed());
+        podcontrol::slow_start(requests.collect(), failures_max).await
+    }
+
+    async fn create_pod(
+        &self,
+        job: &JobWithText,
+        status: &JobStatus,
+        pod: &Value,
+    ) -> Result<(), kube::Error> {
+        let created = self.control.try_create(job.metadata(), pod).await;
+        self.metrics.pod_created(job, status, matches!(created, Ok(true)));
+
+        created.map(drop)
     }
 
     /// Removes the finalizer of a pod that has been counted.

@@ -20,31 +20,42 @@ pub(super) enum PodFailureAction {
 
 /// Applies the first matching rule. Without one, the failure counts.
 pub(super) fn failure(job: &Job, pod: &Pod) -> PodFailureAction {
-    let rules = job
-        .spec
-        .pod_failure_policy
-        .as_ref()
-        .map_or(&[][..], |policy| &policy.rules);
+    let Some(MatchedRule { index, action, cause }) = matched_rule(job, pod) else {
+        return PodFailureAction::Count;
+    };
 
-    for (index, rule) in rules.iter().enumerate() {
+    match action {
+        "Ignore" => PodFailureAction::Ignore,
+        "FailIndex" if job.spec.backoff_limit_per_index.is_some() => PodFailureAction::FailIndex,
+        "FailJob" => PodFailureAction::FailJob(format!("{cause} matching FailJob rule at index {index}")),
+        _ => PodFailureAction::Count,
+    }
+}
+
+/// The rule of a job's failure policy that applies to a pod.
+pub(super) struct MatchedRule<'a> {
+    index: usize,
+    pub(super) action: &'a str,
+    /// Describes what has matched.
+    cause: String,
+}
+
+/// The first rule that matches a failed pod.
+pub(super) fn matched_rule<'a>(job: &'a Job, pod: &Pod) -> Option<MatchedRule<'a>> {
+    let rules = &job.spec.pod_failure_policy.as_ref()?.rules;
+
+    rules.iter().enumerate().find_map(|(index, rule)| {
         let cause = match &rule.on_exit_codes {
             Some(codes) => on_exit_codes(codes, pod),
             None => on_conditions(&rule.on_pod_conditions, pod),
         };
 
-        let Some(cause) = cause else { continue };
-
-        match rule.action.as_str() {
-            "Ignore" => return PodFailureAction::Ignore,
-            "FailIndex" if job.spec.backoff_limit_per_index.is_some() => return PodFailureAction::FailIndex,
-            "FailJob" => {
-                return PodFailureAction::FailJob(format!("{cause} matching FailJob rule at index {index}"));
-            }
-            _ => return PodFailureAction::Count,
-        }
-    }
-
-    PodFailureAction::Count
+        Some(MatchedRule {
+            index,
+            action: &rule.action,
+            cause: cause?,
+        })
+    })
 }
 
 /// Describes the container that matches a rule about exit codes, if there is one.

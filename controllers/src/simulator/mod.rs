@@ -40,6 +40,7 @@ pub fn run(client: kube::Client, cancel: CancellationToken) -> BoxFuture<'static
         tasks: JoinSet::new(),
         metrics: ControllerMetrics::default(),
         settings: ControllerSettings::default(),
+        gates: kinds::FeatureGates::default(),
         uptime: uptime::ClusterUptime::new(),
     };
 

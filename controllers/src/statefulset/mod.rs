@@ -45,6 +45,7 @@ struct StatefulSetController {
     claims: Cache<CachedClaim>,
     /// The writes to the status of a set.
     set_written: Expectations,
+    is_preview: bool,
 }
 
 pub(crate) fn start(
@@ -106,6 +107,7 @@ pub(crate) fn start(
         pods: pods.clone(),
         claims: claims.clone(),
         set_written: Expectations::default(),
+        is_preview: context.gates.is_preview,
     });
 
     let ready = vec![sets.synced(), pods.synced(), claims.synced(), revisions.synced()];
@@ -230,6 +232,7 @@ impl StatefulSetController {
             current,
             update,
             collisions,
+            completes_on_delete: self.is_preview,
             now,
         })
     }

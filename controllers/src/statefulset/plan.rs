@@ -28,6 +28,8 @@ pub(super) struct StatefulSetView<'a> {
     /// The revision with the current template.
     pub(super) update: &'a str,
     pub(super) collisions: i32,
+    /// Whether an update with the strategy `OnDelete` ends too, as it does from Kubernetes 1.37 on.
+    pub(super) completes_on_delete: bool,
     pub(super) now: Timestamp,
 }
 
@@ -87,7 +89,7 @@ pub(super) fn plan(view: &StatefulSetView<'_>) -> StatefulSetPlan {
         planner.update();
     }
 
-    complete(view.set, &mut planner.plan.status);
+    complete(view, &mut planner.plan.status);
     planner.plan
 }
 
@@ -432,11 +434,13 @@ fn status(view: &StatefulSetView<'_>) -> StatefulSetStatus {
     }
 }
 
-/// Ends a rolling update when all pods are updated and ready.
-fn complete(set: &StatefulSet, status: &mut StatefulSetStatus) {
+/// Ends an update when all pods are updated and ready.
+fn complete(view: &StatefulSetView<'_>, status: &mut StatefulSetStatus) {
+    let spec = &view.set.spec;
+    let can_end = spec.update_strategy.r#type == "RollingUpdate" || view.completes_on_delete;
     let counts = [status.updated_replicas, status.ready_replicas, status.replicas];
 
-    if set.spec.update_strategy.r#type == "RollingUpdate" && counts == [set.spec.replicas; 3] {
+    if can_end && counts == [spec.replicas; 3] {
         status.current_replicas = status.updated_replicas;
         status.current_revision.clone_from(&status.update_revision);
     }

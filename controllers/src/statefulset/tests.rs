@@ -26,6 +26,7 @@ fn set(words: &str) -> StatefulSet {
 
         match name {
             "Parallel" => spec["podManagementPolicy"] = "Parallel".into(),
+            "preview" => {}
             "OnDelete" => spec["updateStrategy"] = json!({ "type": "OnDelete" }),
             "partition" => spec["updateStrategy"]["rollingUpdate"]["partition"] = number().into(),
             "maxUnavailable" => spec["updateStrategy"]["rollingUpdate"]["maxUnavailable"] = number().into(),
@@ -95,6 +96,7 @@ fn planned(words: &str, pods: &str, claims: &Value) -> StatefulSetPlan {
         current: "old",
         update: "new",
         collisions: 0,
+        completes_on_delete: words.contains("preview"),
         now: Timestamp::from_second(NOW).expect("a time"),
     })
 }
@@ -232,6 +234,21 @@ fn an_update_replaces_the_highest_old_pod() {
     check("replicas=3", "0 ready, 1 ready, 2", "");
     check("replicas=3 OnDelete", "0 ready, 1 ready, 2 ready", "");
     check("replicas=3 OnDelete", "0 ready, 2 ready", "create 1 updated");
+}
+
+#[test]
+fn with_the_preview_an_update_by_deletions_ends() {
+    for (words, pods, revision, replicas) in [
+        ("OnDelete", "0 updated ready, 1 updated ready", "old", 0),
+        ("OnDelete preview", "0 updated ready, 1 updated ready", "new", 2),
+        ("OnDelete preview", "0 updated ready, 1 ready", "old", 1),
+        ("OnDelete preview", "0 updated ready, 1 updated", "old", 0),
+    ] {
+        let status = planned(&format!("replicas=2 {words}"), pods, &Value::Null).status;
+
+        assert_eq!(status.current_revision, revision, "{words}: {pods}");
+        assert_eq!(status.current_replicas, replicas, "{words}: {pods}");
+    }
 }
 
 #[test]

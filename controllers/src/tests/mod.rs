@@ -2,6 +2,8 @@
 
 mod api;
 mod attachments;
+mod autoscalers;
+mod batch_metrics;
 mod binding;
 mod endpoints;
 mod garbage;
