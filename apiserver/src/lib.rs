@@ -44,7 +44,10 @@ pub use config_files::{
     AdmissionFile, ConfigFileError, read_admission, read_authentication, read_authorizers, read_token_file,
     read_yaml,
 };
-pub use filters::audit::{AuditError, AuditLimits, AuditWebhook, Auditor, read_audit_policy};
+pub use filters::audit::{
+    AuditError, AuditLimits, AuditThrottle, AuditTruncation, AuditWebhook, AuditWebhookMode, Auditor,
+    read_audit_policy,
+};
 pub use filters::authentication::{
     AuthenticatorConfigError, ExternalAuthenticators, OidcRegistration, RequestHeaderConfig, TokenWebhook,
 };

@@ -2,12 +2,12 @@
 //!
 //! Upstream: `k8s.io/apiserver/pkg/server/options`.
 
-use std::num::NonZeroUsize;
+use std::num::{NonZeroU32, NonZeroUsize};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use apiserver::AuditWebhook;
-use clap::Args;
+use apiserver::{AuditThrottle, AuditTruncation, AuditWebhook, AuditWebhookMode};
+use clap::{Args, ValueEnum};
 
 use super::access::duration;
 use crate::compose::AuditConfig;
@@ -46,13 +46,57 @@ pub(super) struct AuditFlags {
     /// Pause after the first failed request to the webhook.
     #[arg(long, default_value = "10s", value_name = "DURATION", value_parser = duration)]
     audit_webhook_initial_backoff: Duration,
-    /// How events are sent. No request waits for the webhook, so the blocking modes are refused.
-    #[arg(long = "audit-webhook-mode", id = "audit_webhook_mode", value_name = "MODE", value_parser = ["batch"])]
-    _audit_webhook_mode: Option<String>,
+    /// Whether requests wait for the webhook.
+    #[arg(long, default_value = "batch", value_name = "MODE")]
+    audit_webhook_mode: WebhookMode,
+    /// Limit the rate of batches; implied by the next two flags.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    audit_webhook_batch_throttle_enable: Option<bool>,
+    /// Batches per second; 10 if not given.
+    #[arg(long, value_name = "RATE", value_parser = batch_rate)]
+    audit_webhook_batch_throttle_qps: Option<f64>,
+    /// Batches without a pause; 15 if not given.
+    #[arg(long, value_name = "N")]
+    audit_webhook_batch_throttle_burst: Option<NonZeroU32>,
+    /// Apply the next two limits.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    audit_webhook_truncate_enabled: Option<bool>,
+    /// Larger events lose their bodies, or are dropped.
+    #[arg(long, default_value = "102400", value_name = "BYTES")]
+    audit_webhook_truncate_max_event_size: NonZeroUsize,
+    /// Larger batches are split.
+    #[arg(long, default_value = "10485760", value_name = "BYTES")]
+    audit_webhook_truncate_max_batch_size: NonZeroUsize,
 }
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum WebhookMode {
+    Batch,
+    Blocking,
+    BlockingStrict,
+}
+
+/// Upstream's defaults.
+const THROTTLE: AuditThrottle = AuditThrottle {
+    rate: 10.0,
+    burst: 15,
+};
 
 impl AuditFlags {
     pub(super) fn options(self) -> AuditConfig {
+        let throttle = self.throttle();
+
+        let mode = match self.audit_webhook_mode {
+            WebhookMode::Batch => AuditWebhookMode::Batch,
+            WebhookMode::Blocking => AuditWebhookMode::Blocking,
+            WebhookMode::BlockingStrict => AuditWebhookMode::BlockingStrict,
+        };
+
+        let truncation = (self.audit_webhook_truncate_enabled == Some(true)).then_some(AuditTruncation {
+            event_bytes_max: self.audit_webhook_truncate_max_event_size.get(),
+            batch_bytes_max: self.audit_webhook_truncate_max_batch_size.get(),
+        });
+
         AuditConfig {
             disabled: self.no_audit,
             policy_file: self.audit_policy_file,
@@ -65,7 +109,93 @@ impl AuditFlags {
                 batch_max: self.audit_webhook_batch_max_size.get(),
                 wait_max: self.audit_webhook_batch_max_wait,
                 backoff: self.audit_webhook_initial_backoff,
+                mode,
+                throttle,
+                truncation,
             }),
+        }
+    }
+
+    /// Unlike upstream, nothing is throttled by default, because a server with small batches would lose events.
+    fn throttle(&self) -> Option<AuditThrottle> {
+        let rate = self.audit_webhook_batch_throttle_qps;
+        let burst = self.audit_webhook_batch_throttle_burst;
+        let is_implied = rate.is_some() || burst.is_some();
+
+        let throttle = AuditThrottle {
+            rate: rate.unwrap_or(THROTTLE.rate),
+            burst: burst.map_or(THROTTLE.burst, NonZeroU32::get),
+        };
+
+        self.audit_webhook_batch_throttle_enable
+            .unwrap_or(is_implied)
+            .then_some(throttle)
+    }
+}
+
+fn batch_rate(text: &str) -> Result<f64, &'static str> {
+    text.parse()
+        .ok()
+        .filter(|rate: &f64| rate.is_finite() && *rate > 0.0)
+        .ok_or("it must be a positive number, such as 10")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use clap::{Command, FromArgMatches as _};
+
+    /// Each word is a flag without the prefix `--audit-webhook-`.
+    fn read(words: &str) -> Option<AuditWebhook> {
+        let words = std::iter::once("config-file=hook").chain(words.split_whitespace());
+        let command = AuditFlags::augment_args(Command::new("test").no_binary_name(true));
+        let matches = command.try_get_matches_from(words.map(|word| format!("--audit-webhook-{word}")));
+
+        AuditFlags::from_arg_matches(&matches.ok()?)
+            .ok()?
+            .options()
+            .webhook
+    }
+
+    #[test]
+    fn the_webhook_blocks_throttles_and_truncates_only_on_request() {
+        let default = read("").unwrap();
+        assert_eq!(
+            (default.mode, default.throttle, default.truncation),
+            (AuditWebhookMode::Batch, None, None)
+        );
+
+        assert_eq!(
+            read("mode=blocking-strict").unwrap().mode,
+            AuditWebhookMode::BlockingStrict
+        );
+        assert_eq!(
+            read("truncate-enabled")
+                .unwrap()
+                .truncation
+                .unwrap()
+                .event_bytes_max,
+            102_400
+        );
+
+        for (words, throttle) in [
+            ("batch-throttle-enable", Some(THROTTLE)),
+            (
+                "batch-throttle-qps=0.5",
+                Some(AuditThrottle { rate: 0.5, burst: 15 }),
+            ),
+            ("batch-throttle-enable=false batch-throttle-burst=3", None),
+        ] {
+            assert_eq!(read(words).unwrap().throttle, throttle, "{words}");
+        }
+
+        for words in [
+            "mode=strict",
+            "batch-throttle-qps=0",
+            "batch-throttle-burst=0",
+            "truncate-max-event-size=0",
+        ] {
+            assert!(read(words).is_none(), "{words}");
         }
     }
 }

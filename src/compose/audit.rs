@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use apiserver::AuditLimits;
+use apiserver::{AuditLimits, AuditWebhookMode};
 use command::failure::{Failure, FailureCode, with_causes};
 
 /// The configuration of the audit log.
@@ -41,6 +41,8 @@ impl AuditConfig {
             return Ok(log);
         };
 
+        self.check_webhook(&webhook)?;
+
         let refused = |error: &dyn std::error::Error| {
             Failure::new(FailureCode::Usage, "cannot use --audit-webhook-config-file").why(with_causes(error))
         };
@@ -52,6 +54,33 @@ impl AuditConfig {
             .with_webhook(webhook)
             .map(Some)
             .map_err(|error| refused(&error))
+    }
+
+    fn check_webhook(&self, webhook: &apiserver::AuditWebhook) -> Result<(), Failure> {
+        if webhook.mode == AuditWebhookMode::BlockingStrict && self.policy_file.is_none() {
+            return Err(Failure::new(
+                FailureCode::Usage,
+                "cannot use --audit-webhook-mode=blocking-strict",
+            )
+            .why("it acts on the stage RequestReceived, which the default policy omits")
+            .fix("add --audit-policy-file with a policy that records this stage"));
+        }
+
+        if let Some(limits) = webhook.truncation
+            && limits.batch_bytes_max < limits.event_bytes_max
+        {
+            return Err(Failure::new(
+                FailureCode::Usage,
+                "cannot use --audit-webhook-truncate-max-batch-size",
+            )
+            .why(format!(
+                "a batch must have room for an event of {} bytes",
+                limits.event_bytes_max
+            ))
+            .fix("raise it, or lower --audit-webhook-truncate-max-event-size"));
+        }
+
+        Ok(())
     }
 
     fn open_log(

@@ -367,6 +367,7 @@ async fn authenticate_and_serve(
 
     record.set_user(&audited_user, &info, &parts.uri, &parts.headers, origin.peer);
     let user = user?;
+    record.confirm_arrival().await?;
 
     let mut expiry = None;
     if let Some(link) = link.take() {

@@ -4,7 +4,10 @@ use super::loopback::{Loopback, must, send};
 use super::{MAPS, NONE, TRANSACTIONS, assert_says, map, until};
 use access::tokens::ServiceAccountSigner;
 use access::{UserInfo, groups};
-use apiserver::{ApiServer, ApiServerConfig, AuditWebhook, Auditor, AuthorizationWebhooks, LoopbackClient};
+use apiserver::{
+    ApiServer, ApiServerConfig, AuditThrottle, AuditTruncation, AuditWebhook, AuditWebhookMode, Auditor,
+    AuthorizationWebhooks, LoopbackClient,
+};
 use axum::body::Body;
 use json_tree::{Value, json};
 use raft_store::{Env, Store, StoreOptions};
@@ -215,21 +218,32 @@ async fn every_check_of_a_request_asks_the_webhook() {
 
 /// A server whose audit webhook gets the reads of ConfigMaps in batches of two, and has room for three of a party.
 async fn audited(hook: &Loopback, backoff: Duration) -> (ApiServer, LoopbackClient) {
-    let folder = tempfile::tempdir().expect("a folder");
-
     let policy = "{apiVersion: audit.k8s.io/v1, kind: Policy, omitStages: [RequestReceived], \
         rules: [{level: Metadata, users: [admin, ann], resources: [{resources: [configmaps]}]}]}";
 
-    let kubeconfig = kubeconfig(folder.path(), hook);
-    let wait_max = Duration::from_secs(3600);
+    audited_by(hook, policy, |settings| settings.backoff = backoff).await
+}
 
-    let settings = AuditWebhook {
-        kubeconfig,
+/// The same with another policy and changed settings.
+async fn audited_by(
+    hook: &Loopback,
+    policy: &str,
+    change: impl FnOnce(&mut AuditWebhook),
+) -> (ApiServer, LoopbackClient) {
+    let folder = tempfile::tempdir().expect("a folder");
+
+    let mut settings = AuditWebhook {
+        kubeconfig: kubeconfig(folder.path(), hook),
         buffer_max: 3,
         batch_max: 2,
-        wait_max,
-        backoff,
+        wait_max: Duration::from_secs(3600),
+        backoff: Duration::ZERO,
+        mode: AuditWebhookMode::Batch,
+        throttle: None,
+        truncation: None,
     };
+
+    change(&mut settings);
 
     let audit = Auditor::without_file(Some(policy))
         .expect("a policy")
@@ -244,11 +258,15 @@ async fn audited(hook: &Loopback, backoff: Duration) -> (ApiServer, LoopbackClie
 }
 
 async fn dropped(admin: &LoopbackClient) -> String {
+    sample(admin, "apiserver_audit_error_total{plugin=\"webhook\"} ").await
+}
+
+async fn sample(admin: &LoopbackClient, series: &str) -> String {
     let page = must(admin, 200, "GET", "/metrics", NONE).await;
     let mut lines = page.as_str().expect("a text").lines();
 
     lines
-        .find_map(|line| line.strip_prefix("apiserver_audit_error_total{plugin=\"webhook\"} "))
+        .find_map(|line| line.strip_prefix(series))
         .expect("a metric")
         .into()
 }
@@ -310,4 +328,120 @@ async fn a_failing_audit_webhook_costs_events_and_no_requests() {
 
     until(async || dropped(&admin).await == "2").await;
     assert_eq!(hook.count(), 5, "a refused batch is repeated");
+}
+
+/// Records both stages of the administrator's requests for ConfigMaps, with their bodies.
+const WITH_BODIES: &str = "{apiVersion: audit.k8s.io/v1, kind: Policy, \
+    rules: [{level: RequestResponse, users: [admin], resources: [{resources: [configmaps]}]}]}";
+
+/// The events that a webhook has got so far.
+fn events(hook: &Loopback) -> Vec<Value> {
+    let lists = hook.requests.lock().expect("no panic");
+
+    lists
+        .iter()
+        .flat_map(|list| list["items"].as_array().expect("events").clone())
+        .collect()
+}
+
+#[tokio::test]
+async fn a_request_waits_for_a_blocking_audit_webhook_also_while_the_server_stops() {
+    let hook = Loopback::start(|_, _| (200, Value::Null)).await;
+    let (api, admin) = audited_by(&hook, WITH_BODIES, |settings| {
+        settings.mode = AuditWebhookMode::BlockingStrict
+    })
+    .await;
+
+    must(&admin, 201, "POST", MAPS, &map("a", "1")).await;
+    let stages = super::column(&json!(events(&hook)), "/stage");
+    assert_eq!(stages, json!(["RequestReceived", "ResponseComplete"]));
+
+    api.stop();
+    must(&admin, 200, "GET", MAPS, NONE).await;
+    let last = events(&hook).pop().expect("an event");
+    assert!(
+        last["verb"] == "list" && last["stage"] == "ResponseComplete",
+        "{last}"
+    );
+}
+
+#[tokio::test]
+async fn only_the_strict_mode_refuses_a_request_without_its_audit_event() {
+    for (mode, code, code_of_read, refusals) in [
+        (AuditWebhookMode::Blocking, 201, 200, "0"),
+        (AuditWebhookMode::BlockingStrict, 500, 404, "1"),
+    ] {
+        let hook = Loopback::start(|_, _| (503, Value::Null)).await;
+        let (api, admin) = audited_by(&hook, WITH_BODIES, |settings| settings.mode = mode).await;
+        must(&admin, code, "POST", MAPS, &map("a", "1")).await;
+        assert!(hook.count() >= 5, "the request has waited for all attempts");
+
+        let unaudited = api.local(UserInfo::authenticated("ann", &[groups::MASTERS]), "test");
+        must(&unaudited, code_of_read, "GET", &format!("{MAPS}/a"), NONE).await;
+        assert_eq!(
+            sample(&admin, "apiserver_audit_requests_rejected_total ").await,
+            refusals
+        );
+    }
+}
+
+#[tokio::test]
+async fn large_audit_events_lose_their_bodies_or_are_dropped() {
+    let hook = Loopback::start(|_, _| (200, Value::Null)).await;
+
+    let (api, admin) = audited_by(&hook, WITH_BODIES, |settings| {
+        settings.buffer_max = 100;
+        settings.batch_max = 100;
+
+        settings.truncation = Some(AuditTruncation {
+            event_bytes_max: 2500,
+            batch_bytes_max: 2500,
+        });
+    })
+    .await;
+
+    let long = "x".repeat(3000);
+    must(&admin, 201, "POST", MAPS, &map("small", "1")).await;
+    must(&admin, 201, "POST", MAPS, &map("large", &long)).await;
+    must(&admin, 200, "GET", &format!("{MAPS}?{long}"), NONE).await;
+    api.flush_audit().await;
+
+    let completed = |name: &str| {
+        let mut all = events(&hook).into_iter();
+        all.find(|event| event["objectRef"]["name"] == name)
+            .expect("an event")
+    };
+
+    let small = completed("small");
+    assert!(small["requestObject"].is_object() && small["annotations"]["audit.k8s.io/truncated"].is_null());
+
+    let large = completed("large");
+    assert!(large["requestObject"].is_null() && large["responseObject"].is_null());
+    assert_eq!(large["annotations"]["audit.k8s.io/truncated"], "true");
+
+    assert_eq!(
+        sample(&admin, "apiserver_audit_error_total{plugin=\"truncate\"} ").await,
+        "2"
+    );
+    let lists = hook.requests.lock().unwrap();
+    assert!(lists.len() > 1 && lists.iter().all(|list| list["items"].to_string().len() <= 2500));
+}
+
+#[tokio::test]
+async fn a_throttled_audit_webhook_gets_its_burst_and_later_events_wait() {
+    let hook = Loopback::start(|_, _| (200, Value::Null)).await;
+
+    let (_api, admin) = audited_by(&hook, WITH_BODIES, |settings| {
+        settings.throttle = Some(AuditThrottle { rate: 1e-6, burst: 1 });
+    })
+    .await;
+
+    // Each request has two events, which fill a batch. The buffer fills, because only the first batch leaves it.
+    until(async || {
+        must(&admin, 200, "GET", MAPS, NONE).await;
+        hook.count() > 0 && dropped(&admin).await.parse::<u32>().expect("a number") > 10
+    })
+    .await;
+
+    assert_eq!(hook.count(), 1);
 }

@@ -16,6 +16,8 @@ use std::sync::Arc;
 
 /// Length at which a user agent is cut off in events.
 const USER_AGENT_MAX: usize = 1024;
+/// The annotation of an event that lacks a body because of its size.
+const TRUNCATED: &str = "audit.k8s.io/truncated";
 
 /// The attributes of a request after authentication.
 pub(crate) struct AuditedRequest {
@@ -100,8 +102,7 @@ impl AuditEventDraft {
 
     /// Records that the response is left out for its size, with the annotation of upstream's truncation.
     pub(crate) fn mark_truncated(&mut self) {
-        self.annotations
-            .push(("audit.k8s.io/truncated".to_owned(), "true".to_owned()));
+        self.annotations.push((TRUNCATED.to_owned(), "true".to_owned()));
     }
 
     /// Records which object the request body has, and the generated name of a created object.
@@ -116,6 +117,38 @@ impl AuditEventDraft {
         stage: AuditStage,
         outcome: Option<&AuditedResponse<'_>>,
         now: Timestamp,
+        out: &mut Vec<u8>,
+    ) {
+        self.write_annotated(stage, outcome, now, &self.annotations, out);
+    }
+
+    /// Like [`AuditEventDraft::write`], without the bodies of the request and the response.
+    pub(super) fn write_truncated(
+        &self,
+        stage: AuditStage,
+        outcome: &AuditedResponse<'_>,
+        now: Timestamp,
+        out: &mut Vec<u8>,
+    ) {
+        let outcome = AuditedResponse {
+            request: None,
+            response: None,
+            ..*outcome
+        };
+
+        let mut annotations = self.annotations.clone();
+        annotations.retain(|(key, _)| key != TRUNCATED);
+        annotations.push((TRUNCATED.to_owned(), "true".to_owned()));
+
+        self.write_annotated(stage, Some(&outcome), now, &annotations, out);
+    }
+
+    fn write_annotated(
+        &self,
+        stage: AuditStage,
+        outcome: Option<&AuditedResponse<'_>>,
+        now: Timestamp,
+        annotations: &[(String, String)],
         out: &mut Vec<u8>,
     ) {
         out.extend_from_slice(br#"{"kind":"Event","apiVersion":"audit.k8s.io/v1","level":""#);
@@ -147,7 +180,7 @@ impl AuditEventDraft {
 
             member(r#"","authorization.k8s.io/reason":"#, authorization.reason(), out);
 
-            for (key, value) in &self.annotations {
+            for (key, value) in annotations {
                 member(",", key, out);
                 member(":", value, out);
             }

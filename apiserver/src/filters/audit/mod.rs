@@ -10,13 +10,16 @@ mod object_identity;
 mod policy;
 pub(crate) mod redact;
 mod routine;
+mod throttle;
 mod webhook;
 
 pub(crate) use event::{AuditEventDraft, AuditedRequest, AuditedResponse, SourceAddresses};
 pub use log::AuditLimits;
 pub(crate) use object_identity::ObjectIdentity;
 pub(crate) use policy::{AuditLevel, AuditStage};
-pub use webhook::AuditWebhook;
+pub use throttle::AuditThrottle;
+pub(crate) use webhook::DeliveryReceipt;
+pub use webhook::{AuditTruncation, AuditWebhook, AuditWebhookMode};
 
 use crate::config_files::ConfigFileError;
 use buffer_shares::PartyId;
@@ -125,24 +128,22 @@ impl Auditor {
             return None;
         }
 
-        let draft = AuditEventDraft::new(request, decision);
-        self.record(&draft, AuditStage::RequestReceived, None, draft.received());
-        Some(draft)
+        Some(AuditEventDraft::new(request, decision))
     }
 
-    /// Writes the event of a stage unless the policy omits it.
+    /// Writes the event of a stage unless the policy omits it. Returns a receipt if the request has to wait for the webhook.
     pub(crate) fn record(
         &self,
         draft: &AuditEventDraft,
         stage: AuditStage,
         outcome: Option<&AuditedResponse<'_>>,
         now: Timestamp,
-    ) {
+    ) -> Option<DeliveryReceipt> {
         let has_failed = outcome.is_some_and(|outcome| outcome.code >= 400);
         let is_omitted = draft.decision.only_failures && !has_failed;
 
         if is_omitted || !draft.decision.records(stage) {
-            return;
+            return None;
         }
 
         self.made.fetch_add(1, Ordering::Relaxed);
@@ -155,14 +156,23 @@ impl Auditor {
                 log.add(party, line);
             }
 
-            if let Some(webhook) = &self.webhook {
-                webhook.add(party, line);
-            }
+            let receipt = self.webhook.as_ref().and_then(|webhook| {
+                if let Some(outcome) = outcome
+                    && webhook.is_too_large(line)
+                {
+                    line.clear();
+                    draft.write_truncated(stage, outcome, now, line);
+                }
+
+                webhook.add(party, line)
+            });
 
             // Do not keep the memory that an event with a large body needed.
             line.clear();
             line.shrink_to(LINE_BYTES_KEPT);
-        });
+
+            receipt
+        })
     }
 
     /// Number of events written or dropped so far.

@@ -2,7 +2,7 @@
 //! tables with upstream's columns.
 
 use super::FlowTable;
-use super::level::{LevelSnapshot, PriorityLevel};
+use super::level::{LevelSnapshot, PriorityLevel, UnseatedRequest};
 use super::queues::WorkEstimate;
 use super::running::RequestDigest;
 use jiff::Timestamp;
@@ -87,7 +87,8 @@ pub(super) fn page(table: &FlowTable, name: &str, details: bool) -> Option<Strin
                 &columns,
                 levels
                     .iter()
-                    .flat_map(|level| request_rows(level, details))
+                    .flat_map(|level| [request_rows(level, details), unseated_rows(level, details)])
+                    .flatten()
                     .collect(),
             )
         }
@@ -251,6 +252,17 @@ fn request_rows(level: &PriorityLevel, details: bool) -> Vec<DumpRow> {
     }
 
     rows
+}
+
+fn unseated_rows(level: &PriorityLevel, details: bool) -> Vec<DumpRow> {
+    let row = |entry: &UnseatedRequest| {
+        let place = ["-1".to_owned(), "-1".to_owned()];
+        let times = (entry.started, Some(entry.started));
+
+        request_row(&entry.flows, &entry.request, place, entry.work, times, details)
+    };
+
+    level.unseated().iter().map(row).collect()
 }
 
 fn request_row(

@@ -8,6 +8,7 @@ use super::retry_after::RetryAfter;
 use super::running::{RequestDigest, RunningRequests};
 use super::seats::{self, SeatLimits};
 use super::table::{self, LimitedConfiguration};
+use super::utilization::LevelUtilization;
 use super::watches::WatchGuard;
 use super::{ActiveFlowSchema, RejectedRequest};
 use http::header::HeaderValue;
@@ -24,6 +25,15 @@ pub(super) struct PriorityLevel {
     pub(super) header: Option<HeaderValue>,
     /// `None` if the level is exempt: requests never wait, and are counted by FlowSchema only.
     pub(super) limited: Option<LimitedLevel>,
+    unseated: Mutex<RunningRequests<UnseatedRequest>>,
+}
+
+/// A request that executes without seats of its level: in an exempt level, or on the spare seat of a node.
+pub(super) struct UnseatedRequest {
+    pub(super) flows: Arc<ActiveFlowSchema>,
+    pub(super) request: RequestDigest,
+    pub(super) work: WorkEstimate,
+    pub(super) started: Duration,
 }
 
 /// Seats and queues of a level that is not exempt.
@@ -84,6 +94,7 @@ pub(crate) struct SeatMetrics {
     pub(crate) now: u32,
     /// The virtual time of the level.
     pub(crate) virtual_time: f64,
+    pub(crate) utilization: LevelUtilization,
 }
 
 /// Seats of a request, held until this is dropped.
@@ -96,6 +107,8 @@ pub(crate) struct SeatGuard {
     waited: Duration,
     started: Duration,
     held: Option<OccupiedSeats>,
+    /// The index among the unseated requests of the level.
+    unseated: Option<usize>,
     /// The same seats, counted for the party, and the spare seat of a node.
     pub(super) of_party: [Option<OwnedSemaphorePermit>; 2],
     clock: Arc<dyn Clock>,
@@ -177,8 +190,21 @@ impl SeatGuard {
             waited,
             started,
             held,
+            unseated: None,
             of_party: [None, None],
         }
+    }
+
+    /// Shows a request without seats of its level on the debug pages, until the guard is dropped.
+    pub(super) fn list_unseated(&mut self, request: RequestDigest, work: WorkEstimate) {
+        let entry = UnseatedRequest {
+            flows: self.flows.clone(),
+            request,
+            work,
+            started: self.started,
+        };
+
+        self.unseated = Some(self.flows.level.unseated().add(entry));
     }
 
     /// The FlowSchema and priority level that apply to the request.
@@ -210,6 +236,11 @@ impl Drop for SeatGuard {
         };
 
         took.observe_time(now.saturating_sub(self.started));
+
+        if let Some(index) = self.unseated {
+            let entry = self.flows.level.unseated().remove(index);
+            drop(entry);
+        }
 
         if let (Some(bounded), Some(place)) = (&self.flows.level.limited, self.held) {
             let (entry, due) = {
@@ -424,8 +455,9 @@ impl LevelState {
         self.running.remove(place.index);
     }
 
-    pub(super) fn take_peak(&mut self) -> u32 {
-        self.queues.take_peak()
+    /// Ends a period of borrowing, and returns its highest demand.
+    pub(super) fn end_period(&mut self, now: Duration) -> u32 {
+        self.queues.end_period(now)
     }
 
     /// The state for the debug pages.
@@ -507,7 +539,12 @@ impl PriorityLevel {
             uid: level.uid,
             header,
             limited,
+            unseated: Mutex::new(RunningRequests::new()),
         })
+    }
+
+    pub(super) fn unseated(&self) -> MutexGuard<'_, RunningRequests<UnseatedRequest>> {
+        self.unseated.lock().expect("no panic while the lock is held")
     }
 
     /// Changes the number of seats. Does nothing for an exempt level.
@@ -531,20 +568,20 @@ impl PriorityLevel {
     }
 
     /// The seat numbers, or `None` for an exempt level.
-    pub(super) fn seats(&self) -> Option<SeatMetrics> {
+    pub(super) fn seats(&self, now: Duration) -> Option<SeatMetrics> {
         let bounded = self.limited.as_ref()?;
         let SeatLimits { nominal, min, max } = bounded.share;
-        let queues = &bounded.state().queues;
-        let now = queues.seats_max();
-        let virtual_time = queues.virtual_time();
+        let queues = &mut bounded.state().queues;
+        let utilization = queues.utilization(now);
 
         Some(SeatMetrics {
             level: self.name.clone(),
             nominal,
             min,
             max,
-            now,
-            virtual_time,
+            now: queues.seats_max(),
+            virtual_time: queues.virtual_time(),
+            utilization,
         })
     }
 }

@@ -23,11 +23,13 @@ mod retry_after;
 mod running;
 mod seats;
 mod table;
+mod utilization;
 mod watches;
 
 pub(crate) use counts::{FlowHistogram, FlowSchemaMetrics};
 pub(crate) use initial_seats::InitialSeats;
 pub(crate) use level::{SeatGuard, SeatMetrics};
+pub(crate) use utilization::{LevelUtilization, TimingHistogram};
 pub(crate) use watches::WatchGuard;
 
 use crate::resources::catalog::ServedKind;
@@ -52,10 +54,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use table::FlowSchema;
+use utilization::BORROWING_PERIOD;
 use watches::WatchTracker;
 
-/// Interval at which seats are lent and borrowed between levels.
-const BORROWING_PERIOD_MS: u64 = 10_000;
 /// Number of objects whose mean size is taken for all objects of a kind.
 const SAMPLE: usize = 10;
 
@@ -191,14 +192,14 @@ impl FlowControl {
         let mut held = None;
         let mut spare = None;
 
-        if let Some(limited) = &flows.level.limited {
-            let request = RequestDigest {
-                user: user.clone(),
-                info: info.clone(),
-            };
+        let digest = || RequestDigest {
+            user: user.clone(),
+            info: info.clone(),
+        };
 
+        if let Some(limited) = &flows.level.limited {
             match limited
-                .take_or_wait(&flows, request, work, &self.clock, wait_max, arrived)
+                .take_or_wait(&flows, digest(), work, &self.clock, wait_max, arrived)
                 .await
             {
                 Ok(seats) => held = Some(seats),
@@ -220,6 +221,11 @@ impl FlowControl {
         let mut granted = SeatGuard::new(flows, held, work, is_watch, &self.clock, arrived);
         granted.watched = watched;
         granted.of_party = [of_party, spare];
+
+        if held.is_none() {
+            granted.list_unseated(digest(), work);
+        }
+
         Ok(granted)
     }
 
@@ -266,12 +272,12 @@ impl FlowControl {
         work
     }
 
-    /// Lends and borrows seats between levels if [`BORROWING_PERIOD_MS`] have passed.
+    /// Lends and borrows seats between levels if [`BORROWING_PERIOD`] has passed.
     fn rebalance(&self, table: &FlowTable, now: Duration) {
         let last = self.rebalanced_at.load(Ordering::Relaxed);
         let now_ms = milliseconds(now);
 
-        if now_ms.saturating_sub(last) < BORROWING_PERIOD_MS {
+        if now_ms.saturating_sub(last) < milliseconds(BORROWING_PERIOD) {
             return;
         }
 
@@ -292,7 +298,7 @@ impl FlowControl {
 
         let wanted: Vec<(SeatLimits, u32)> = limited
             .iter()
-            .map(|(_, bounded)| (bounded.share, bounded.state().take_peak()))
+            .map(|(_, bounded)| (bounded.share, bounded.state().end_period(now)))
             .collect();
 
         let allocated = seats::allocate(seats::TOTAL, &wanted);
@@ -330,11 +336,13 @@ impl FlowControl {
 
     /// The seat numbers of each level.
     pub(crate) fn seats(&self) -> Vec<SeatMetrics> {
+        let now = self.clock.now();
+
         self.table
             .load()
             .levels
             .iter()
-            .filter_map(|level| level.seats())
+            .filter_map(|level| level.seats(now))
             .collect()
     }
 

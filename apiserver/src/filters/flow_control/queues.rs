@@ -16,6 +16,7 @@
 //!
 //! Upstream: `k8s.io/apiserver/pkg/util/flowcontrol/fairqueuing/queueset`, `k8s.io/apiserver/pkg/util/shufflesharding`.
 
+use super::utilization::{LevelLoad, LevelUtilization};
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
 use std::time::Duration;
@@ -241,6 +242,7 @@ pub(super) struct QueueSet {
     turn: usize,
     /// The most seats that were held and waited for at the same time since the last [`QueueSet::take_peak`].
     peak: u32,
+    utilization: LevelUtilization,
     /// Requests that got seats but were not yet returned by [`QueueSet::next`].
     ready: VecDeque<(QueueTicket, SeatAssignment)>,
     /// Buffer for [`deal`], kept to avoid an allocation per request.
@@ -266,6 +268,7 @@ impl QueueSet {
             next_ticket: 0,
             turn: 0,
             peak: 0,
+            utilization: LevelUtilization::new(),
             ready: VecDeque::new(),
             hand: Vec::new(),
         }
@@ -395,6 +398,21 @@ impl QueueSet {
         std::mem::replace(&mut self.peak, self.held + self.waiting_seats)
     }
 
+    /// Ends a period of borrowing, and returns its peak.
+    pub(super) fn end_period(&mut self, now: Duration) -> u32 {
+        self.advance(now);
+        let peak = self.take_peak();
+        self.utilization.end_period(peak);
+
+        peak
+    }
+
+    /// The measurements until `now`.
+    pub(super) fn utilization(&mut self, now: Duration) -> LevelUtilization {
+        self.advance(now);
+        self.utilization.clone()
+    }
+
     /// The state of each queue, in order.
     pub(super) fn queue_views(&self) -> impl Iterator<Item = QueueView> {
         self.queues.iter().map(|queue| QueueView {
@@ -446,12 +464,29 @@ impl QueueSet {
         self.advance_virtual_time(now);
     }
 
-    /// Advances the virtual time by the seats in use, or waited for, per busy queue.
+    /// Advances the virtual time by the seats in use, or waited for, per busy queue. The load was constant in that time.
     fn advance_virtual_time(&mut self, now: Duration) {
         let passed = now.saturating_sub(self.updated_at);
         self.updated_at = self.updated_at.max(now);
 
-        if self.busy > 0 && !passed.is_zero() {
+        if passed.is_zero() {
+            return;
+        }
+
+        let load = LevelLoad {
+            seats_held: self.held,
+            seats_awaited: self.waiting_seats,
+            seats_max: self.seats_max,
+            executing: self.executing,
+            waiting: self.waiting,
+            waiting_max: self
+                .queuing
+                .map_or(0, |queuing| queuing.queues * queuing.length_max),
+        };
+
+        self.utilization.add(load, passed);
+
+        if self.busy > 0 {
             let seats = (self.held + self.waiting_seats).min(self.seats_max);
             self.virtual_time += passed.as_secs_f64() * f64::from(seats) / f64::from(self.busy);
         }

@@ -447,3 +447,86 @@ async fn no_renewal_of_a_node_is_refused_and_nothing_else_passes_with_it() {
     assert!(send(4999, "/api/v1/nodes/4999/status".to_owned()).await.is_none());
     assert!(send(4999, lease(4999)).await.is_some());
 }
+
+#[tokio::test(start_paused = true)]
+async fn utilization_and_demand_are_weighted_by_time() {
+    const SECOND: u64 = 1_000_000_000;
+
+    // The only seat is held for 5 of 10 seconds, and in that time a second request waits in a queue of two places.
+    let flow = flow(1, queued());
+    let first = ask(&flow, "a").await.ok().expect("a seat is free");
+    let mut second = Box::pin(ask(&flow, "b"));
+    assert!(futures::poll!(&mut second).is_pending());
+
+    tokio::time::advance(Duration::from_secs(5)).await;
+    drop(second);
+    drop(first);
+    tokio::time::advance(Duration::from_secs(5)).await;
+
+    // A scrape counts the time since the last request.
+    let measured = flow.seats().remove(0).utilization;
+
+    let until = |histogram: &TimingHistogram, bound: f64| {
+        let mut buckets = histogram.cumulative();
+        buckets.find(|bucket| bucket.0 == bound).expect("a bound").1 / SECOND
+    };
+
+    assert_eq!(
+        [0.0, 0.99, 1.0].map(|bound| until(&measured.seats, bound)),
+        [5, 5, 10]
+    );
+    assert_eq!(
+        [0.75, 1.0].map(|bound| until(&measured.executing, bound)),
+        [5, 10]
+    );
+    assert_eq!([0.25, 0.5].map(|bound| until(&measured.waiting, bound)), [5, 10]);
+    assert_eq!([1.7, 2.0].map(|bound| until(&measured.demand, bound)), [5, 10]);
+    assert_eq!(measured.seats.count(), 10 * SECOND);
+    assert_eq!(measured.seats.sum, 5e9);
+
+    // The next request ends the period.
+    assert!(ask(&flow, "a").await.is_ok());
+
+    let expected = utilization::SeatDemand {
+        peak: 2,
+        average: 1.0,
+        deviation: 1.0,
+        smoothed: 2.0,
+    };
+
+    assert_eq!(flow.seats()[0].utilization.last_period, expected);
+
+    // The smoothed demand halves in five idle minutes.
+    tokio::time::advance(Duration::from_secs(300)).await;
+    assert!(ask(&flow, "a").await.is_ok());
+    let idle = flow.seats()[0].utilization.last_period;
+    assert!(
+        idle.average == 0.0 && (0.99..1.01).contains(&idle.smoothed),
+        "{idle:?}"
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_requests_of_an_exempt_level_are_listed_while_they_execute() {
+    let flow = flow(1, queued());
+    let mut objects = objects(1, queued());
+    objects[0]["spec"] = json!({"type": "Exempt"});
+    flow.update(&objects);
+
+    let rows = || -> Vec<String> {
+        let page = flow.dump("dump_requests", true).expect("a page");
+        page.lines().skip(1).map(|line| line.replace(' ', "")).collect()
+    };
+
+    let executes = ask(&flow, "ann").await.ok().expect("it is exempt");
+    let start = "1970-01-01T00:00:00Z";
+    assert_eq!(
+        rows(),
+        [format!(
+            "few,all,-1,-1,ann,{start},1,0,0s,{start},ann,get,/version,,,,,"
+        )]
+    );
+
+    drop(executes);
+    assert!(rows().is_empty());
+}

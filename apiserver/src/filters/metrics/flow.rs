@@ -2,7 +2,9 @@
 //!
 //! Upstream: `k8s.io/apiserver/pkg/util/flowcontrol/metrics`.
 
-use crate::filters::flow_control::{FlowControl, FlowHistogram, FlowSchemaMetrics};
+use crate::filters::flow_control::{
+    FlowControl, FlowHistogram, FlowSchemaMetrics, LevelUtilization, SeatMetrics, TimingHistogram,
+};
 use std::fmt::Display;
 use std::sync::atomic::Ordering;
 use values::metrics::MetricsPage;
@@ -25,7 +27,10 @@ pub(super) fn write(flow: &FlowControl, out: &mut MetricsPage) {
     requests(&rows, out);
     durations(&rows, out);
     sizes(&rows, out);
-    seats(flow, out);
+
+    let levels = flow.seats();
+    seats(&levels, out);
+    utilization(&levels, out);
 }
 
 fn requests(rows: &[FlowSeries], out: &mut MetricsPage) {
@@ -182,14 +187,12 @@ fn histogram(name: &str, labels: &str, of: &FlowHistogram, unit: fn(u64) -> f64,
     out.histogram(name, labels, buckets, unit(of.sum()), of.count());
 }
 
-fn seats(flow: &FlowControl, out: &mut MetricsPage) {
-    let levels = flow.seats();
-
-    let mut gauge = |name: &str, help: &str, value: fn(&crate::filters::flow_control::SeatMetrics) -> f64| {
+fn seats(levels: &[SeatMetrics], out: &mut MetricsPage) {
+    let mut gauge = |name: &str, help: &str, value: fn(&SeatMetrics) -> f64| {
         let name = format!("apiserver_flowcontrol_{name}");
         out.family(&name, "gauge", help);
 
-        for seats in &levels {
+        for seats in levels {
             out.sample(
                 &name,
                 &format!("priority_level=\"{}\"", seats.level),
@@ -226,5 +229,74 @@ fn seats(flow: &FlowControl, out: &mut MetricsPage) {
         "current_r",
         "Virtual time of the priority level, in seat-seconds per queue.",
         |seats| seats.virtual_time,
+    );
+
+    gauge(
+        "demand_seats_high_watermark",
+        "Highest number of held and awaited seats in the last period of borrowing.",
+        |seats| seats.utilization.last_period.peak.into(),
+    );
+
+    gauge(
+        "demand_seats_average",
+        "Average number of held and awaited seats in the last period of borrowing.",
+        |seats| seats.utilization.last_period.average,
+    );
+
+    gauge(
+        "demand_seats_stdev",
+        "Standard deviation of the held and awaited seats in the last period of borrowing.",
+        |seats| seats.utilization.last_period.deviation,
+    );
+
+    gauge(
+        "demand_seats_smoothed",
+        "Sum of the average and the standard deviation of the demand, with a slow decay.",
+        |seats| seats.utilization.last_period.smoothed,
+    );
+}
+
+/// The labels before `priority_level`, and the histogram of a level that has them.
+type TimingSeries = (&'static str, fn(&LevelUtilization) -> &TimingHistogram);
+
+fn utilization(levels: &[SeatMetrics], out: &mut MetricsPage) {
+    let mut family = |name: &str, help: &str, series: &[TimingSeries]| {
+        let name = format!("apiserver_flowcontrol_{name}");
+        out.family(&name, "histogram", help);
+
+        for (phase, select) in series {
+            for seats in levels {
+                let labels = format!("{phase}priority_level=\"{}\"", seats.level);
+                let histogram = select(&seats.utilization);
+                out.histogram(
+                    &name,
+                    &labels,
+                    histogram.cumulative(),
+                    histogram.sum,
+                    histogram.count(),
+                );
+            }
+        }
+    };
+
+    family(
+        "priority_level_seat_utilization",
+        "Share of the seats that are held, observed in each nanosecond.",
+        &[("phase=\"executing\",", |level| &level.seats)],
+    );
+
+    family(
+        "priority_level_request_utilization",
+        "Executing requests as a share of the seats, and waiting ones as a share of the queues, observed in each nanosecond.",
+        &[
+            ("phase=\"executing\",", |level| &level.executing),
+            ("phase=\"waiting\",", |level| &level.waiting),
+        ],
+    );
+
+    family(
+        "demand_seats",
+        "Held and awaited seats as a multiple of the seats, observed in each nanosecond.",
+        &[("", |level| &level.demand)],
     );
 }

@@ -240,6 +240,20 @@ fn audit(audit: &Auditor, out: &mut MetricsPage) {
             "plugin=\"webhook\"",
             webhook.lost(),
         );
+
+        out.sample(
+            "apiserver_audit_error_total",
+            "plugin=\"truncate\"",
+            webhook.oversized(),
+        );
+
+        let name = "apiserver_audit_requests_rejected_total";
+        out.family(
+            name,
+            "counter",
+            "Number of requests refused because the webhook did not get their event.",
+        );
+        out.sample(name, "", webhook.refused_requests());
     }
 }
 

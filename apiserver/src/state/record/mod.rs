@@ -1,12 +1,13 @@
 //! Collects the facts about a request for the audit log and the metrics. Every response passes through
-//! [`RequestRecord::finish`] last, and the record has no influence on its content.
+//! [`RequestRecord::finish`] last, and the record has no influence on its content. With a blocking audit webhook, it delays the request.
 
 mod response;
 pub(crate) mod token_use;
 
 use self::response::AuditedBody;
 use crate::filters::audit::{
-    self, AuditEventDraft, AuditLevel, AuditStage, AuditedRequest, AuditedResponse, SourceAddresses, redact,
+    self, AuditEventDraft, AuditLevel, AuditStage, AuditedRequest, AuditedResponse, DeliveryReceipt,
+    SourceAddresses, redact,
 };
 use crate::filters::bodies::{MemoryShare, RequestMemory, StreamedResponse};
 use crate::filters::flow_control::{ActiveFlowSchema, SeatGuard, WatchGuard};
@@ -21,6 +22,7 @@ use crate::resources::encoding::negotiate::MediaFormat;
 use crate::resources::encoding::reply::ApiResponse;
 use crate::resources::request::info::RequestInfo;
 use crate::resources::request::query::QueryParams;
+use crate::resources::status::{ApiError, ApiResult};
 use crate::state::ApiServerState;
 use access::{UserInfo, rbac};
 use axum::body::Body;
@@ -66,6 +68,10 @@ pub(crate) struct RequestRecord {
     waited: Duration,
     is_answered: bool,
     draft: Option<AuditEventDraft>,
+    /// That of the last event, if the audit webhook is blocking.
+    receipt: Option<DeliveryReceipt>,
+    /// An event was not delivered, so the request does not wait for the later ones.
+    has_missed_webhook: bool,
     sent: Option<RequestBody>,
     /// The kind of the response, if the audit log may record it. Other pages have sign-in codes, tokens and keys.
     shown: Option<Arc<ServedKind>>,
@@ -101,6 +107,8 @@ impl RequestRecord {
             waited: Duration::ZERO,
             is_answered: false,
             draft: None,
+            receipt: None,
+            has_missed_webhook: false,
             sent: None,
             shown: None,
             granted: None,
@@ -186,6 +194,45 @@ impl RequestRecord {
         };
 
         self.draft = audit.begin(arrival, peer.is_none());
+
+        if let Some(draft) = &self.draft {
+            self.receipt = audit.record(draft, AuditStage::RequestReceived, None, draft.received());
+        }
+    }
+
+    /// Waits until a blocking audit webhook has the event of the request's arrival.
+    ///
+    /// # Errors
+    /// It has not got the event, and its mode is strict.
+    pub(crate) async fn confirm_arrival(&mut self) -> ApiResult<()> {
+        self.await_webhook().await;
+        let audit = self.server.config.audit.as_ref();
+
+        if self.has_missed_webhook
+            && let Some(webhook) = audit.and_then(|audit| audit.webhook.as_ref())
+            && webhook.refuse_unaudited()
+        {
+            return Err(ApiError::Internal("failed to store audit event".to_owned()));
+        }
+
+        Ok(())
+    }
+
+    /// Waits until a blocking audit webhook has the last event.
+    async fn await_webhook(&mut self) {
+        let server = &self.server;
+
+        if let Some(receipt) = self.receipt.take()
+            && !self.has_missed_webhook
+            && let Some(audit) = &server.config.audit
+            && let Some(webhook) = &audit.webhook
+        {
+            let stopping = server
+                .has_tasks
+                .load(Ordering::Acquire)
+                .then_some(&server.stopping);
+            self.has_missed_webhook = !Box::pin(webhook.confirm(receipt, stopping)).await;
+        }
     }
 
     pub(crate) fn audit_id(&self) -> &HeaderValue {
@@ -323,7 +370,8 @@ impl RequestRecord {
                 self.server.metrics.streams(labels, 1);
             }
 
-            let streaming = StreamRecord { record: self, code };
+            let mut streaming = StreamRecord { record: self, code };
+            streaming.record.await_webhook().await;
 
             if let Some(ConnectionRecord(kept)) = reply.extensions_mut().remove() {
                 *kept.lock().expect("no panic while the lock is held") = Some(streaming);
@@ -363,7 +411,7 @@ impl RequestRecord {
         let reply = reply.map(|body| self.server.bodies.send(&share, connection, body));
 
         // A response of unknown length holds its seats while it is sent.
-        match granted.filter(|_| reply.body().size_hint().exact().is_none()) {
+        let reply = match granted.filter(|_| reply.body().size_hint().exact().is_none()) {
             Some(granted) => reply.map(|body| {
                 Body::new(GuardedBody {
                     body,
@@ -371,7 +419,10 @@ impl RequestRecord {
                 })
             }),
             None => reply,
-        }
+        };
+
+        self.await_webhook().await;
+        reply
     }
 
     async fn write_with_bodies(
@@ -462,7 +513,7 @@ impl RequestRecord {
     }
 
     fn write_event(
-        &self,
+        &mut self,
         stage: AuditStage,
         code: u16,
         status: Option<&Tree>,
@@ -486,7 +537,7 @@ impl RequestRecord {
             response,
         };
 
-        audit.record(draft, stage, Some(&outcome), clock::timestamp(at));
+        self.receipt = audit.record(draft, stage, Some(&outcome), clock::timestamp(at));
     }
 }
 

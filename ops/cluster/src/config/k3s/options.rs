@@ -31,8 +31,9 @@ const REPEATABLE: &str = "airgap-extra-registry api-audiences authorization-mode
     service-account-key-file service-cidr tls-san";
 
 /// The booleans besides those that the table has as `KEY=true`.
-const BOOLEANS: &str = "allow-privileged anonymous-auth disable-force-detach-on-timeout enable-bootstrap-token-auth \
-    enable-servicelb seccomp-default service-account-extend-token-expiration";
+const BOOLEANS: &str = "allow-privileged anonymous-auth audit-webhook-batch-throttle-enable audit-webhook-truncate-enabled \
+    disable-force-detach-on-timeout enable-bootstrap-token-auth enable-servicelb masquerade-all \
+    seccomp-default service-account-extend-token-expiration";
 
 /// The variables that k3s reads and that have the name of their flag, and those that have another name.
 const VARIABLES: &str = "agent-token agent-token-file apiserver-bind-address apiserver-port cluster-init cluster-reset \
