@@ -9,10 +9,11 @@ use values::patterns::Pattern;
 
 use crate::cost::{self, CallCost};
 use crate::error::EvalError;
+use crate::functions::fits;
 use crate::library;
 use crate::memory::{ITEMS_MAX, MemoryCounter};
 use crate::messages::ProtobufMessage;
-use crate::plan::{CallNode, EvalPlan, LoopNode, PlanNode, SelectNode, fits, is_of_choice, no_overload};
+use crate::plan::{CallNode, EvalPlan, LoopNode, PlanNode, SelectNode, is_of_choice, no_overload};
 use crate::reading::{self, ReadCounter};
 use crate::value::{CelMapKey, CelValue, ListValue, MapValue, StructValue};
 

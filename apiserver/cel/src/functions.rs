@@ -7,6 +7,7 @@ use std::sync::LazyLock;
 
 use crate::release::CelRelease;
 use crate::types::CelType;
+use crate::value::CelValue;
 
 /// A function with all its overloads.
 #[derive(Debug)]
@@ -41,6 +42,34 @@ pub(crate) fn find(name: &str, mutation: bool) -> Option<&'static FunctionDecl> 
         .get(name)
         .filter(|function| mutation || function.name != OF_MUTATIONS)
         .filter(|function| function.name != OF_PREVIEW || !CelRelease::Served.is_applied())
+}
+
+/// Whether a value can be an argument for a parameter. Only the first element of a list is compared.
+pub(crate) fn fits(parameter: &CelType, value: &CelValue<'_>) -> bool {
+    match (parameter, value) {
+        (CelType::Dyn | CelType::Parameter(_), _) => true,
+        (CelType::List(item), CelValue::List(list)) => list
+            .get(0)
+            .is_none_or(|first| first.is_ok_and(|first| fits(item, &first))),
+        (CelType::Map(entry), CelValue::Map(map)) => map.entries().next().is_none_or(|(key, value)| {
+            fits(&entry.0, &key) && value.is_ok_and(|value| fits(&entry.1, &value))
+        }),
+        (CelType::Optional(of), CelValue::Optional(value)) => {
+            value.as_ref().is_none_or(|value| fits(of, value))
+        }
+        (CelType::Null, CelValue::Null)
+        | (CelType::Bool, CelValue::Bool(_))
+        | (CelType::Int, CelValue::Int(_))
+        | (CelType::Uint, CelValue::Uint(_))
+        | (CelType::Double, CelValue::Double(_))
+        | (CelType::String, CelValue::String(_))
+        | (CelType::Bytes, CelValue::Bytes(_))
+        | (CelType::Timestamp, CelValue::Timestamp(_))
+        | (CelType::Duration, CelValue::Duration(_))
+        | (CelType::Type(_), CelValue::Type(_)) => true,
+        (CelType::Named(name), value) => *name == value.type_name(),
+        _ => false,
+    }
 }
 
 fn read(table: &'static str) -> HashMap<&'static str, FunctionDecl> {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use json_tree::Value as Tree;
 
 use crate::error::EvalError;
-use crate::plan::fits;
+use crate::functions::fits;
 use crate::reading;
 use crate::types::CelType;
 use crate::value::{CelMapKey, CelValue, MapValue, StructValue, TimestampValue};

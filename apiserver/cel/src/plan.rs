@@ -13,10 +13,9 @@ use crate::checker::CheckedExpr;
 use crate::cost::CallCost;
 use crate::environment::CelEnvironment;
 use crate::error::EvalError;
-use crate::functions::{self, Overload};
+use crate::functions::{self, Overload, fits};
 use crate::library::{self, NativeFunction};
 use crate::pattern;
-use crate::types::CelType;
 use crate::value::{CelMapKey, CelValue, ListValue, MapValue, StringValue};
 
 /// A part of an expression that can be evaluated.
@@ -518,32 +517,4 @@ fn choices(list: &ListValue<'static>) -> Option<BTreeSet<CelMapKey<'static>>> {
 pub(crate) fn no_overload(function: &str, arguments: &[CelValue<'_>]) -> EvalError {
     let types: Vec<&str> = arguments.iter().map(CelValue::type_name).collect();
     EvalError::no_overload(format!("{function}({})", types.join(", ")))
-}
-
-/// Whether a value can be an argument for a parameter. Only the first element of a list is compared.
-pub(crate) fn fits(parameter: &CelType, value: &CelValue<'_>) -> bool {
-    match (parameter, value) {
-        (CelType::Dyn | CelType::Parameter(_), _) => true,
-        (CelType::List(item), CelValue::List(list)) => list
-            .get(0)
-            .is_none_or(|first| first.is_ok_and(|first| fits(item, &first))),
-        (CelType::Map(entry), CelValue::Map(map)) => map.entries().next().is_none_or(|(key, value)| {
-            fits(&entry.0, &key) && value.is_ok_and(|value| fits(&entry.1, &value))
-        }),
-        (CelType::Optional(of), CelValue::Optional(value)) => {
-            value.as_ref().is_none_or(|value| fits(of, value))
-        }
-        (CelType::Null, CelValue::Null)
-        | (CelType::Bool, CelValue::Bool(_))
-        | (CelType::Int, CelValue::Int(_))
-        | (CelType::Uint, CelValue::Uint(_))
-        | (CelType::Double, CelValue::Double(_))
-        | (CelType::String, CelValue::String(_))
-        | (CelType::Bytes, CelValue::Bytes(_))
-        | (CelType::Timestamp, CelValue::Timestamp(_))
-        | (CelType::Duration, CelValue::Duration(_))
-        | (CelType::Type(_), CelValue::Type(_)) => true,
-        (CelType::Named(name), value) => *name == value.type_name(),
-        _ => false,
-    }
 }
