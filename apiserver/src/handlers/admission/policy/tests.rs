@@ -273,10 +273,10 @@ async fn the_audit_log_gets_annotations_of_accepted_writes() {
     let failure = json!([{"message": "no a", "policy": "audited", "binding": "audited", "expressionIndex": 0,
         "validationActions": ["Audit"]}]);
 
-    let (key, value) = &annotations[0];
+    let (key, value) = &annotations[1];
     assert_eq!(key, "validation.policy.admission.k8s.io/validation_failure");
     assert_eq!(serde_json::from_str::<Tree>(value).expect("JSON"), failure);
-    assert_eq!(annotations[1], ("audited/who".to_owned(), "user una".to_owned()));
+    assert_eq!(annotations[0], ("audited/who".to_owned(), "user una".to_owned()));
 }
 
 #[tokio::test]
