@@ -2,6 +2,7 @@
 //! dashboards of kubernetes-mixin use.
 
 mod assets;
+mod autoscaling;
 mod nodes;
 mod session;
 mod states;
@@ -25,6 +26,10 @@ const METRICS: [(&str, &[&str]); 3] = [
             "apiserver_client_certificate_expiration_seconds_bucket",
             "apiserver_client_certificate_expiration_seconds_count",
             "apiserver_current_inflight_requests",
+            "apiserver_flowcontrol_demand_seats_bucket",
+            "apiserver_flowcontrol_demand_seats_high_watermark",
+            "apiserver_flowcontrol_priority_level_request_utilization_bucket",
+            "apiserver_flowcontrol_priority_level_seat_utilization_bucket",
             "apiserver_request_aborts_total",
             "apiserver_request_duration_seconds_bucket",
             "apiserver_request_sli_duration_seconds_bucket",
