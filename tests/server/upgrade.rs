@@ -6,6 +6,7 @@
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
+use std::process::Output;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -17,7 +18,7 @@ use tests::api::ApiConnection;
 use tests::cluster::kontiki;
 use tests::hosts::Hosts;
 use tests::ledger::CONFIGMAPS;
-use tests::server::{AdminEndpoint, Cluster};
+use tests::server::{AdminEndpoint, Cluster, ServerProcess};
 use tests::wait::until;
 
 const PAUSE: Duration = Duration::from_millis(50);
@@ -48,7 +49,15 @@ async fn two_versions_form_one_cluster() {
 }
 
 /// The highest feature level of this version.
-const LEVEL: u64 = 5;
+const LEVEL: u64 = 6;
+
+/// Settings with the feature level that they need.
+const LEVELED_SETTINGS: [(&str, u64); 4] = [
+    ("preview=1.37", 5),
+    ("feature-gates=HPAScaleToZero=true", 5),
+    ("feature-gates=SidecarContainers=true", 6),
+    ("feature-gates=HPAGeneration=true", 6),
+];
 
 fn can_rotate(program: &Path) -> Result<bool> {
     Ok(std::process::Command::new(program)
@@ -84,6 +93,10 @@ async fn upgrade(versions: Versions) -> Result<()> {
                 0,
                 &format!("supports feature level {old_level}, not {LEVEL}"),
             )?;
+        }
+
+        if host == 1 {
+            refuses_later_settings(&cluster[0], &versions.new, old_level)?;
         }
 
         if host == 1 && !can_rotate(&versions.old)? {
@@ -123,6 +136,9 @@ async fn upgrade(versions: Versions) -> Result<()> {
 
     start(&mut cluster, 2, &versions.new).await?;
 
+    // All servers run the new version, but each may still go back.
+    refuses_later_settings(&cluster[1], &versions.new, old_level)?;
+
     for attempt in ["the first time", "again"] {
         let (levels, code) = run(&cluster, &versions.new, 1, "commit")?;
         ensure!(code == Some(0), "committing {attempt}: {code:?} {levels}");
@@ -142,6 +158,7 @@ async fn upgrade(versions: Versions) -> Result<()> {
         writes.advance().await?;
     }
 
+    serves_the_preview(&cluster, &versions.new).await?;
     writes.end(&cluster).await
 }
 
@@ -193,6 +210,57 @@ fn refuses_to_commit(cluster: &Cluster, version: &Path, host: usize, reason: &st
         code == Some(7) && text.contains(reason),
         "expected a refusal with {reason:?}: {code:?} {text}"
     );
+
+    Ok(())
+}
+
+/// Runs `kontiki config set` against a server.
+fn configure(server: &ServerProcess, version: &Path, setting: &str) -> Result<Output> {
+    let mut command = server.command(version);
+    command.args(["config", "set", setting, "--kubeconfig"]);
+
+    Ok(command.arg(&server.endpoint.kubeconfig).output()?)
+}
+
+/// Before the commit, a new server refuses the settings that an old one would not apply.
+fn refuses_later_settings(server: &ServerProcess, new: &Path, old_level: u64) -> Result<()> {
+    for (setting, _) in LEVELED_SETTINGS.iter().filter(|(_, level)| *level > old_level) {
+        let refused = configure(server, new, setting)?;
+        let text = String::from_utf8_lossy(&refused.stderr);
+
+        ensure!(
+            !refused.status.success() && text.contains("kontiki upgrade commit"),
+            "{setting}: {}: {text}",
+            refused.status
+        );
+    }
+
+    Ok(())
+}
+
+/// After the commit, the settings are accepted, and the preview reaches every server.
+async fn serves_the_preview(cluster: &Cluster, new: &Path) -> Result<()> {
+    for (setting, _) in LEVELED_SETTINGS {
+        let accepted = configure(&cluster[1], new, setting)?;
+        ensure!(
+            accepted.status.success(),
+            "{}",
+            String::from_utf8_lossy(&accepted.stderr)
+        );
+    }
+
+    for host in 0..SERVERS {
+        until(
+            &format!("server {host} serves the bundle of the cluster"),
+            async || {
+                let path = "/apis/certificates.k8s.io/v1/clustertrustbundles";
+                let (_, list) = cluster[host].api().await?.send(Method::GET, path, None).await?;
+
+                Ok(list["items"][0]["spec"]["signerName"] == "kubernetes.io/kube-apiserver-serving")
+            },
+        )
+        .await?;
+    }
 
     Ok(())
 }
