@@ -10,14 +10,15 @@ escaped() { awk '{printf "%s\\n", $0}' "$1"; }
 apply certificates.k8s.io/v1 ClusterTrustBundle '"test.io:pods:one"' "spec: {signerName: test.io/pods, trustBundle: \"$(escaped signer.pem)\"}"
 
 time_of() { date -u -d "$(openssl x509 -in pod.pem -noout "-$1" | cut -d = -f 2) ${2:-}" +%FT%TZ; }
-# Answers the only request. The pod must then have that certificate with its key.
+# sign [TIME FROM THE START TO THE RENEWAL] [AGE IN SECONDS]: answers the only request. The pod must then have that certificate
+# with its key.
 sign() {
     shows '*certified*Pending*' kubectl get podcertificaterequests
     request=$(kubectl get podcertificaterequests -o name)
     field "$request" .spec.stubPKCS10Request | base64 -d |
-        openssl x509 -req -inform der -subj /CN=pod -days 1 -CA signer.pem -CAkey signer.key -out pod.pem 2>/dev/null
+        ${2:+faketime -f "-$2"} openssl x509 -req -inform der -subj /CN=pod -days 1 -CA signer.pem -CAkey signer.key -out pod.pem 2>/dev/null
     kubectl patch "$request" --subresource status --type merge -p "status: {certificateChain: \"$(escaped pod.pem)\",
-      notBefore: '$(time_of startdate)', beginRefreshAt: '$(time_of startdate '1 hour')', notAfter: '$(time_of enddate)',
+      notBefore: '$(time_of startdate)', beginRefreshAt: '$(time_of startdate "${1:-1 hour}")', notAfter: '$(time_of enddate)',
       conditions: [{type: Issued, status: 'True', reason: Signed, message: '', lastTransitionTime: '$(time_of startdate)'}]}" >/dev/null
     shows "*$(cat pod.pem signer.pem)" kubectl exec certified -- cat /id/own.pem /id/ca.pem
     test "$(kubectl exec certified -- cat /id/own.pem | openssl pkey -pubout)" = "$(openssl x509 -in pod.pem -noout -pubkey)"
@@ -28,7 +29,21 @@ pod certified 'volumeMounts: [{name: id, mountPath: /id}]' 'securityContext: {ru
     {podCertificate: {signerName: test.io/pods, keyType: ED25519, maxExpirationSeconds: 90000, credentialBundlePath: own.pem}},
     {clusterTrustBundle: {signerName: test.io/pods, labelSelector: {}, path: ca.pem}}]}}]'
 shows '*the signer test.io/pods has not answered*' kubectl events --for pod/certified
+
+# The renewal. The server lets it begin no earlier than ten minutes after the start of a certificate, which may be five
+# minutes ago.
+if [ -n "${KONTIKI_FULL:-}" ]; then
+    sign '10 minutes' 240
+    first_key=$(openssl x509 -in pod.pem -noout -pubkey)
+    remove "$request"
+    PATIENCE=600 shows '*certified*Pending*' kubectl get podcertificaterequests
+    asked_at=$(field podcertificaterequests '.items[0].metadata.creationTimestamp')
+    [[ ! $asked_at < $(time_of startdate '10 minutes') ]]
+    shows "*$(cat pod.pem)" kubectl exec certified -- cat /id/own.pem
+fi
+
 sign
+test "$(openssl x509 -in pod.pem -noout -pubkey)" != "${first_key:-}"
 shows '600 1000' kubectl exec certified -- stat -L -c '%a %u' /id/own.pem
 remove "$request"
 
