@@ -3,7 +3,6 @@
 //! Upstream: `pkg/features`.
 
 mod error;
-pub(crate) mod promoted;
 mod table;
 
 use json_tree::Value;

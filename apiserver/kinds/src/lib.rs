@@ -24,6 +24,7 @@ pub mod meta;
 pub mod names;
 pub mod network;
 pub mod preview;
+mod promoted;
 pub(crate) mod quantity;
 pub mod resource;
 pub mod selector;
@@ -276,7 +277,7 @@ static REGISTRY: LazyLock<StrategyRegistry> = LazyLock::new(|| {
     strategies.extend(flowcontrol::strategies());
     strategies.extend(networking::strategies());
     strategies.extend(resource_claims::strategies());
-    strategies.extend(gates::promoted::strategies());
+    strategies.extend(promoted::strategies());
 
     strategies.sort_by_key(|strategy| strategy.resource().position);
 
