@@ -97,7 +97,15 @@ async fn enable_preview(api: &ApiServer) -> Result<()> {
             .oneshot(request)
     };
 
-    let settings = json_tree::json!({"metadata": {"name": "kontiki-settings"}, "data": {"preview": kinds::gates::PREVIEW}});
+    // Both servers must have the same gates, and upstream's lacks those that the next release adds.
+    let unreleased: Vec<String> = kinds::gates::GATES
+        .iter()
+        .filter(|gate| !k8s::gates::is_released(gate.name))
+        .map(|gate| format!("{}=false", gate.name))
+        .collect();
+
+    let data = json_tree::json!({"preview": kinds::gates::PREVIEW, "feature-gates": unreleased.join(",")});
+    let settings = json_tree::json!({"metadata": {"name": "kontiki-settings"}, "data": data});
 
     let request = Request::post("/api/v1/namespaces/kube-system/configmaps")
         .header(header::CONTENT_TYPE, "application/json");
