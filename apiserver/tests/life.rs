@@ -13,7 +13,8 @@ use http_body_util::BodyExt;
 use json_tree::{Value, json};
 use kinds::{ResourceDescriptor, Strategy};
 use raft_store::{Env, Store, StoreOptions};
-use schema::Schema;
+use schema::protobuf::ProtobufEncoder;
+use schema::{ApiRelease, Schema};
 use tests::recorded::{self, Collection, RecordedCreate};
 use tower::ServiceExt;
 
@@ -124,8 +125,13 @@ impl Specimen<'_> {
             .json())
     }
 
+    /// Encodes like the server, which has the preview.
     fn as_protobuf(&self, tree: &Value) -> CheckResult<Vec<u8>> {
-        let raw = schema::protobuf::encode(&self.schema.name, tree).map_err(|error| error.to_string())?;
+        let mut raw = Vec::new();
+
+        ProtobufEncoder::of_release(ApiRelease::Preview, &self.schema.name)
+            .and_then(|encoder| encoder.encode(tree.to_string().as_bytes(), &mut raw))
+            .map_err(|error| error.to_string())?;
 
         Ok(schema::protobuf::wrap(
             &self.resource().api_version(),
