@@ -41,8 +41,8 @@ pub mod transfer;
 pub mod untrusted;
 
 pub use config_files::{
-    AdmissionFile, ConfigFileError, read_admission, read_authentication, read_authorizers, read_token_file,
-    read_yaml,
+    AdmissionFile, AdmissionManifests, ConfigFileError, read_admission, read_authentication,
+    read_authorizers, read_token_file, read_yaml,
 };
 pub use filters::audit::{
     AuditError, AuditLimits, AuditThrottle, AuditTruncation, AuditWebhook, AuditWebhookMode, Auditor,
