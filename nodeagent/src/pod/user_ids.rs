@@ -36,6 +36,8 @@ pub enum UserIdError {
          below 2^32"
     )]
     Entry { path: PathBuf, entry: String },
+    #[error("{path} is damaged, so the ids of its pod are unknown; delete that pod")]
+    Damaged { path: PathBuf },
     #[error("/etc/subuid and /etc/subgid have different ranges for {USER}; make them equal")]
     Mismatch,
     #[error("all user ids are in use; each pod needs {POD_IDS} from the ranges of {USER} in /etc/subuid")]
@@ -46,16 +48,17 @@ pub enum UserIdError {
 pub fn assign(etc: &Path, pods: &Path, uid: &str) -> Result<u32, UserIdError> {
     let _one = ASSIGNING.lock().unwrap_or_else(PoisonError::into_inner);
 
-    if let Some((first, _)) = assigned(&pods.join(uid)) {
+    if let Some((first, _)) = assigned(&pods.join(uid))? {
         return Ok(first);
     }
 
-    let others = std::fs::read_dir(pods).map_err(failed(pods))?.flatten();
+    let mut used = Vec::new();
 
-    let used: Vec<Range<u64>> = others
-        .filter_map(|entry| assigned(&entry.path()))
-        .map(|(first, length)| u64::from(first)..u64::from(first).saturating_add(length))
-        .collect();
+    for entry in std::fs::read_dir(pods).map_err(failed(pods))? {
+        if let Some((first, length)) = assigned(&entry.map_err(failed(pods))?.path())? {
+            used.push(u64::from(first)..u64::from(first).saturating_add(length));
+        }
+    }
 
     let first = first_free(&ranges(etc)?, &used).ok_or(UserIdError::Exhausted)?;
     let mapping = json!([{ "hostId": first, "containerId": 0, "length": IDS_PER_POD }]);
@@ -67,14 +70,30 @@ pub fn assign(etc: &Path, pods: &Path, uid: &str) -> Result<u32, UserIdError> {
     Ok(first)
 }
 
-/// The first id of a pod, and the number of its ids.
-fn assigned(pod_dir: &Path) -> Option<(u32, u64)> {
-    let text = std::fs::read_to_string(pod_dir.join(FILE)).ok()?;
-    let known: Value = serde_json::from_str(&text).ok()?;
+/// The first id of a pod, and the number of its ids. Only a pod without the file has none.
+fn assigned(pod_dir: &Path) -> Result<Option<(u32, u64)>, UserIdError> {
+    let path = pod_dir.join(FILE);
+
+    match std::fs::read(&path) {
+        Ok(text) => mapping(&text).map(Some).ok_or(UserIdError::Damaged { path }),
+        Err(error)
+            if matches!(
+                error.kind(),
+                io::ErrorKind::NotFound | io::ErrorKind::NotADirectory
+            ) =>
+        {
+            Ok(None)
+        }
+        Err(error) => Err(UserIdError::Io { path, error }),
+    }
+}
+
+fn mapping(text: &[u8]) -> Option<(u32, u64)> {
+    let known: Value = serde_json::from_slice(text).ok()?;
     let mapping = &known["uidMappings"][0];
     let first = u32::try_from(mapping["hostId"].as_u64()?).ok()?;
 
-    Some((first, mapping["length"].as_u64().unwrap_or(POD_IDS)))
+    Some((first, mapping["length"].as_u64()?))
 }
 
 /// Pods from before a change of the ranges may have any part of a block.
@@ -207,6 +226,20 @@ mod tests {
         host.write(&["subgid"], "");
         assert!(matches!(host.ids("c"), Err(UserIdError::Mismatch)));
         assert_eq!(ids("a"), 165_536);
+    }
+
+    #[test]
+    fn no_pod_gets_ids_while_those_of_one_are_unknown() {
+        let host = Host::new();
+        host.ids("a").expect("ids");
+        host.ids("b").expect("ids");
+        host.write(&["a/userns"], "");
+
+        for uid in ["a", "new"] {
+            assert!(matches!(host.ids(uid), Err(UserIdError::Damaged { .. })), "{uid}");
+        }
+
+        assert_eq!(host.ids("b").expect("its ids"), 131_072);
     }
 
     #[test]
