@@ -37,6 +37,8 @@ pub struct HostFacts {
     pub system_uuid: String,
     /// Changes with every boot.
     pub boot_id: String,
+    /// Whether the agent runs in another user namespace than the first one of the host.
+    pub is_in_user_namespace: bool,
     pub kernel_version: String,
     pub os_image: String,
     /// In Go's spelling, such as `amd64`.
@@ -89,6 +91,7 @@ impl HostFacts {
             system_uuid: if uuid.is_empty() { machine_id.clone() } else { uuid },
             machine_id,
             boot_id: line("/proc/sys/kernel/random/boot_id"),
+            is_in_user_namespace: is_partial(&line("/proc/self/uid_map")),
             kernel_version: uname.release().to_string_lossy().into_owned(),
             os_image: os_image(&std::fs::read_to_string("/etc/os-release").unwrap_or_default()),
             architecture: go_architecture(std::env::consts::ARCH).to_owned(),
@@ -136,6 +139,11 @@ impl HostFacts {
             pod_pids_max: Some(options.kubelet.pod_pids_limit).filter(|limit| *limit > 0),
         }
     }
+}
+
+/// Whether a map of user ids lacks some. A kernel without user namespaces has no map.
+fn is_partial(map: &str) -> bool {
+    !map.is_empty() && map.split_whitespace().ne(["0", "0", "4294967295"])
 }
 
 fn thermal_counters(cpu_directory: &Path) -> Vec<String> {
@@ -272,6 +280,12 @@ mod tests {
         assert!(pinning.unwrap().status.success());
 
         assert_eq!(HostFacts::read(&options).cpu_millis, unpinned);
+    }
+
+    #[test]
+    fn only_the_first_user_namespace_has_all_ids() {
+        assert!(!is_partial("0          0 4294967295") && !is_partial(""));
+        assert!(is_partial("0 100000 65536"));
     }
 
     #[test]

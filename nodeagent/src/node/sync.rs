@@ -231,6 +231,7 @@ pub async fn run(context: Arc<AgentContext>, node: Node, port: Option<u16>, shut
     let mut conflist = cni::CniConflist::default();
     let mut node_pressure = context.node_pressure.subscribe();
     let mut devices = context.devices.offers.subscribe();
+    let mut gates = context.gates.subscribe();
 
     loop {
         // The controllers change the conditions of a node that was silent for a while, and only the node can correct them.
@@ -290,6 +291,7 @@ pub async fn run(context: Arc<AgentContext>, node: Node, port: Option<u16>, shut
             () = shutdown.cancelled() => return,
             () = tokio::time::sleep(pause) => {}
             _ = node_pressure.changed() => {}
+            _ = gates.changed() => sent = None,
             _ = devices.changed() => tokio::time::sleep(CHECK_EARLY).await,
         }
     }
@@ -424,6 +426,10 @@ async fn send(context: &AgentContext, status: &NodeStatus) -> Result<Node, kube:
 
     if let (true, Some(status)) = (context.options.has_cloud_provider, status.as_object_mut()) {
         status.remove("addresses");
+    }
+
+    if context.gates().is_preview {
+        status["nodeInfo"]["runningInUserNamespace"] = context.facts.is_in_user_namespace.into();
     }
 
     // Addresses are merged by type, and a node with two IP families has two addresses of one type.

@@ -83,6 +83,27 @@ fn a_pod_with_a_newly_safe_parameter_starts_right_after_the_preview_is_set() {
 }
 
 #[test]
+fn the_node_says_whether_it_runs_in_a_user_namespace() {
+    single_threaded().block_on(async {
+        let bench = Bench::new();
+        let agent = bench.start_with(options(&bench));
+        let status = || bench.api.get("/api/v1/nodes/node-a").unwrap_or_default()["status"].clone();
+
+        bench.api.put(PODS, pod("web", "Always", &["a"]));
+        bench.until("web", "it runs", is_ready).await;
+        assert!(status()["nodeInfo"]["runningInUserNamespace"].is_null());
+
+        set_preview(&bench, "1.37");
+        pass(61).await;
+        until("the node says it", || {
+            status()["nodeInfo"]["runningInUserNamespace"].as_bool().is_some()
+        })
+        .await;
+        agent.stop().await;
+    });
+}
+
+#[test]
 fn a_missing_pull_secret_is_reported_only_after_a_failed_pull() {
     for (release, is_always_reported) in [("", true), ("1.37", false)] {
         single_threaded().block_on(async {
