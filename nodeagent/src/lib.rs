@@ -14,6 +14,7 @@
 //! | `pod`, [`server`], [`check`] | one worker for each pod, which plans, acts and reports the status; the kubelet's HTTPS API; test pods |
 //! | `node`, `statics`, `pressure`, `volume_commands`, `uninstall`, [`leftovers`] | the Node object, the pods that come from files, eviction, backups and moves of volumes, and the removal of a node |
 //! | `volumes`, `hardware`, `registration` | the volumes and devices of a container, and the registration of their drivers |
+//! | `gates` | the feature gates of the cluster |
 //! | `context` | the state that all workers share |
 //! | `container`, `probe`, [`logs`], `host` | the configuration, probes and logs of a container; facts about the host |
 //! | `options` | the settings that the caller passes in |
@@ -29,6 +30,7 @@ pub mod check;
 mod container;
 mod context;
 mod events;
+mod gates;
 pub mod grpc;
 mod hardware;
 mod host;
@@ -246,7 +248,7 @@ async fn run_tasks(
         let node = node::sync::register(context, port).await;
 
         // The labels let the supervisor begin with the pods of the API, whose admission depends on the gates.
-        node::gates::refresh(context).await;
+        gates::refresh(context).await;
         labels.send_replace(Some(node.metadata.labels.clone().unwrap_or_default()));
 
         tokio::join!(
@@ -269,7 +271,7 @@ async fn run_tasks(
             retrying("volume-limits", || Box::pin(
                 registration::csi_node::follow_limits(context)
             )),
-            retrying("gates", || Box::pin(node::gates::follow(context))),
+            retrying("gates", || Box::pin(gates::follow(context))),
             retrying("resource-slices", || Box::pin(registration::slices::run(context))),
             Box::pin(registration::discovery::run(context)),
         );
@@ -347,7 +349,7 @@ async fn build_context(
     let recorder = NodeEventRecorder::new(client, options.node_name.clone());
     let state = StateDb::open(&options.state_dir()).await;
     let facts = HostFacts::read(&options);
-    let gates = tokio::sync::watch::Sender::new(node::gates::recorded(&state, &options));
+    let gates = tokio::sync::watch::Sender::new(gates::recorded(&state, &options));
 
     let cluster = if options.has_cluster_images {
         Some((

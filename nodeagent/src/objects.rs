@@ -159,15 +159,19 @@ impl PodObjectCache {
         keep(&self.secrets, pod, name).await;
     }
 
-    /// Reads a ConfigMap from the server, if it exists.
-    pub async fn config_map(&self, namespace: &str, name: &str) -> Result<Option<ConfigMap>, kube::Error> {
-        optional(
-            within(
-                SHORT,
-                self.client.get(&ResourceType::of::<ConfigMap>(), namespace, name),
-            )
-            .await,
+    /// Reads the settings of the cluster from the server. A cluster without their ConfigMap has none.
+    pub async fn cluster_settings(&self) -> Result<BTreeMap<String, String>, kube::Error> {
+        let kind = ResourceType::of::<ConfigMap>();
+        let read = within(
+            SHORT,
+            self.client
+                .get::<ConfigMap>(&kind, "kube-system", "kontiki-settings"),
         )
+        .await;
+
+        Ok(optional(read)?
+            .and_then(|settings| settings.data)
+            .unwrap_or_default())
     }
 
     /// Reads a Secret from the server, if it exists.

@@ -4,7 +4,6 @@
 
 pub mod cni;
 mod extended;
-pub mod gates;
 mod handlers;
 pub mod labels;
 pub mod lease;

@@ -35,8 +35,6 @@ use super::datasets::deleted::{
 use super::{datasets, expansion};
 use crate::context::AgentContext;
 
-/// The ConfigMap in kube-system with the settings of the cluster.
-const SETTINGS: &str = "kontiki-settings";
 /// Pause while the controller is about to act.
 const PAUSE_BUSY: Duration = Duration::from_secs(1);
 /// Pause otherwise. It delays the effect of a changed setting.
@@ -311,12 +309,11 @@ async fn set_aside(shared: &AgentContext, name: &str) -> io::Result<bool> {
 async fn age(shared: &AgentContext) -> io::Result<Duration> {
     let settings = shared
         .objects
-        .config_map("kube-system", SETTINGS)
+        .cluster_settings()
         .await
         .map_err(io::Error::other)?;
 
-    let value = settings.and_then(|settings| settings.data?.remove(SETTING.0));
-    let value = value.as_deref().unwrap_or(SETTING.1);
+    let value = settings.get(SETTING.0).map_or(SETTING.1, String::as_str);
 
     rules::age(value)
         .ok_or_else(|| io::Error::other(format!("cannot read the setting {}={value}", SETTING.0)))

@@ -8,10 +8,11 @@ use api_objects::node_affinity::NodeIdentity;
 use k8s_openapi::api::core::v1::Pod;
 
 use super::{Supervisor, needs_admission};
+use crate::gates;
 use crate::model::failure::PodFailure;
 use crate::model::spec;
 use crate::node::labels::{NodeLabels, note_taints};
-use crate::node::{gates, sync};
+use crate::node::sync;
 use crate::pod::admission;
 
 impl Supervisor {

@@ -51,14 +51,9 @@ pub async fn first_space(shared: &AgentContext) -> String {
 
 /// `None` if the settings cannot be read.
 async fn is_advisory(shared: &AgentContext) -> Option<bool> {
-    let settings = shared
-        .objects
-        .config_map("kube-system", super::SETTINGS)
-        .await
-        .ok()?;
+    let settings = shared.objects.cluster_settings().await.ok()?;
 
-    let value = settings.and_then(|settings| settings.data?.remove(SETTING.0));
-    Some(value.is_none_or(|value| value.trim() != "true"))
+    Some(settings.get(SETTING.0).is_none_or(|value| value.trim() != "true"))
 }
 
 /// Returns whether the disk with the volumes is there. Without it, the node offers no room to new claims.

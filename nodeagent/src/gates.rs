@@ -2,6 +2,8 @@
 //!
 //! A node may read these settings but not watch them, so it asks periodically. It records the answer, because containers
 //! may start before an API server answers.
+//!
+//! Upstream: `pkg/features`.
 
 use std::time::Duration;
 
@@ -11,8 +13,6 @@ use crate::model::gates::NodeGates;
 use crate::settings::ReservationPolicy;
 use crate::state::{StateDb, StateRecord};
 
-/// The ConfigMap in kube-system.
-const SETTINGS: &str = "kontiki-settings";
 const READ_EVERY: Duration = Duration::from_mins(1);
 /// The key of the only record.
 const KEY: &str = "cluster";
@@ -42,8 +42,8 @@ pub async fn follow(context: &AgentContext) {
 
 /// Reads the gates once. After a failure, the known ones stay in force.
 pub async fn refresh(context: &AgentContext) {
-    let settings = match context.objects.config_map("kube-system", SETTINGS).await {
-        Ok(found) => found.and_then(|settings| settings.data).unwrap_or_default(),
+    let settings = match context.objects.cluster_settings().await {
+        Ok(settings) => settings,
         Err(error) => return tracing::debug!(%error, "cannot read the feature gates of the cluster"),
     };
 
