@@ -1,5 +1,5 @@
 #!/bin/bash
-# Device plugins, ResourceClaims and exclusive CPUs, and what the PodResources API says about them.
+# Device plugins, ResourceClaims and exclusive CPUs, and what the PodResources API and the Pods API say about them.
 
 SETTINGS='cpuManagerPolicy: static, memoryManagerPolicy: Static, topologyManagerPolicy: single-numa-node,
   seccompDefault: true, podPidsLimit: 40'
@@ -36,6 +36,7 @@ remove pod first
 shows 'bc' kubectl exec third -- sh -c 'echo $WIDGETS'
 shows $'start bc\nstart bc\nstart a\nstart bc' cat server-0.calls
 shows $'pods second third\nnode test.io/widget=a test.io/widget=b test.io/widget=c [cm]*' assigned
+shows $'listed second third\nwatched second third' on server-0 /usr/bin/python3 -B "$HERE/programs/pods.py"
 
 # A running container leaves the CPU that another one gets, and returns afterwards.
 if [ "$(nproc)" -ge 2 ]; then
