@@ -184,7 +184,8 @@ fn swap() -> HostFinding {
         kibibytes >> 10
     );
 
-    HostFinding::warn(NAME, text, "swapoff -a, and remove swap from /etc/fstab")
+    let fix = "swapoff -a, and remove swap from /etc/fstab, unless the node has LimitedSwap";
+    HostFinding::warn(NAME, text, fix)
 }
 
 fn inotify() -> HostFinding {
