@@ -20,7 +20,7 @@ pub(super) enum PodFailureAction {
 
 /// Applies the first matching rule. Without one, the failure counts.
 pub(super) fn failure(job: &Job, pod: &Pod) -> PodFailureAction {
-    let Some(MatchedRule { index, action, cause }) = matched_rule(job, pod) else {
+    let Some(MatchedFailureRule { index, action, cause }) = matched_rule(job, pod) else {
         return PodFailureAction::Count;
     };
 
@@ -33,7 +33,7 @@ pub(super) fn failure(job: &Job, pod: &Pod) -> PodFailureAction {
 }
 
 /// The rule of a job's failure policy that applies to a pod.
-pub(super) struct MatchedRule<'a> {
+pub(super) struct MatchedFailureRule<'a> {
     index: usize,
     pub(super) action: &'a str,
     /// Describes what has matched.
@@ -41,7 +41,7 @@ pub(super) struct MatchedRule<'a> {
 }
 
 /// The first rule that matches a failed pod.
-pub(super) fn matched_rule<'a>(job: &'a Job, pod: &Pod) -> Option<MatchedRule<'a>> {
+pub(super) fn matched_rule<'a>(job: &'a Job, pod: &Pod) -> Option<MatchedFailureRule<'a>> {
     let rules = &job.spec.pod_failure_policy.as_ref()?.rules;
 
     rules.iter().enumerate().find_map(|(index, rule)| {
@@ -50,7 +50,7 @@ pub(super) fn matched_rule<'a>(job: &'a Job, pod: &Pod) -> Option<MatchedRule<'a
             None => on_conditions(&rule.on_pod_conditions, pod),
         };
 
-        Some(MatchedRule {
+        Some(MatchedFailureRule {
             index,
             action: &rule.action,
             cause: cause?,
