@@ -11,7 +11,7 @@ use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
 
 /// The crates of this project, as targets of log messages. A filter matches the beginning of a target, so `kontiki` also selects
 /// the crates in `ops/`, whose names begin with it.
-const OWN: [&str; 29] = [
+const OWN: [&str; 30] = [
     "kontiki",
     "access",
     "acme",
@@ -39,6 +39,7 @@ const OWN: [&str; 29] = [
     "restoration",
     "restore_plan",
     "schema",
+    "tasks",
     "values",
     "volume_data",
 ];

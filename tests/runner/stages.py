@@ -476,6 +476,7 @@ CLIENTS = Stage(
         'tests::server clients::',
         'tests::nodes scenarios::the_page stories::stories_with_older',
         'schema::ownership upstream::',
+        'schema::preview',
     ),
     commands=(
         Part(
@@ -630,6 +631,11 @@ VM = Stage(
                     Needs(EMULATOR, vm_story('node', KONTIKI_VM_DEBIAN='13', KONTIKI_VM_SECONDS='14400')),
                 ),
             ],
+        ),
+        Part(
+            'vm-kubelet',
+            shows='swap, memory protection, /etc/subuid and the query for logs, on containerd 2',
+            steps=[install('unstable'), Needs(EMULATOR, vm_story('kubelet', KONTIKI_VM_DEBIAN='13'))],
         ),
         Part(
             'small-host',

@@ -1,4 +1,6 @@
 //! The `v1` of the kinds that the next release makes stable. It has the rules and the stored objects of the beta version.
+//!
+//! Upstream: `pkg/registry/certificates`, `pkg/registry/resource`, `pkg/registry/storagemigration`.
 
 use std::sync::LazyLock;
 
