@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use json_tree::{Value, json};
 
 use super::validate;
+use super::value::is_known_format;
 use crate::columns::{self, TableColumn};
 use crate::field::{self, FieldErrors};
 use crate::meta;
@@ -27,6 +28,50 @@ const PREVIEW_COLUMNS: &[TableColumn] = &[
 pub(super) struct CrdStrategy {
     /// Whether it has the columns and the warnings of the next release.
     pub(super) is_preview: bool,
+}
+
+impl CrdStrategy {
+    /// What the schemas of a definition ask for in vain.
+    fn schema_warnings(&self, obj: &Value) -> BTreeSet<String> {
+        let versions = list_at(obj, "spec.versions").iter();
+
+        let mut schemas: Vec<&Value> = versions
+            .filter_map(|version| at(version, "schema.openAPIV3Schema"))
+            .collect();
+
+        let mut warnings = BTreeSet::new();
+
+        while let Some(schema) = schemas.pop() {
+            warnings.extend(format_warning(schema));
+
+            if self.is_preview {
+                warnings.extend(set_warning(schema));
+            }
+
+            schemas.extend(validate::children(schema).into_iter().map(|(_, child)| child));
+        }
+
+        warnings
+    }
+}
+
+fn format_warning(schema: &Value) -> Option<String> {
+    let format = str_at(schema, "format");
+    let is_unknown = !format.is_empty() && !is_known_format(format, str_at(schema, "type"));
+
+    is_unknown.then(|| format!("unrecognized format {}", field::quote(format)))
+}
+
+fn set_warning(schema: &Value) -> Option<String> {
+    let ty = str_at(schema, "items.type");
+    let is_compound = str_at(schema, "x-kubernetes-list-type") == "set" && matches!(ty, "array" | "object");
+
+    is_compound.then(|| {
+        format!(
+            "x-kubernetes-list-type: set for items of type {} is not supported by server-side apply or CEL validation rules",
+            field::quote(ty)
+        )
+    })
 }
 
 impl Strategy for CrdStrategy {
@@ -92,20 +137,8 @@ impl Strategy for CrdStrategy {
     }
 
     fn warnings(&self, new: &Value, old: Option<&Value>) -> Vec<String> {
-        if !self.is_preview {
-            return Vec::new();
-        }
-
-        let known = old.map(compound_set_items).unwrap_or_default();
-
-        let warning = |ty: &&str| {
-            format!(
-                "x-kubernetes-list-type: set for items of type {} is not supported by server-side apply or CEL validation rules",
-                field::quote(ty)
-            )
-        };
-
-        compound_set_items(new).difference(&known).map(warning).collect()
+        let known = old.map(|old| self.schema_warnings(old)).unwrap_or_default();
+        self.schema_warnings(new).difference(&known).cloned().collect()
     }
 
     fn columns(&self) -> &'static [TableColumn] {
@@ -161,29 +194,6 @@ fn served_versions(obj: &Value) -> Vec<String> {
     names
 }
 
-/// Which of the types `array` and `object` the items of the sets in a definition have.
-fn compound_set_items(obj: &Value) -> BTreeSet<&str> {
-    let versions = list_at(obj, "spec.versions").iter();
-
-    let mut schemas: Vec<&Value> = versions
-        .filter_map(|version| at(version, "schema.openAPIV3Schema"))
-        .collect();
-
-    let mut types = BTreeSet::new();
-
-    while let Some(schema) = schemas.pop() {
-        let ty = str_at(schema, "items.type");
-
-        if str_at(schema, "x-kubernetes-list-type") == "set" && matches!(ty, "array" | "object") {
-            types.insert(ty);
-        }
-
-        schemas.extend(validate::children(schema).into_iter().map(|(_, child)| child));
-    }
-
-    types
-}
-
 fn set_text_default(obj: &mut Value, path: &str, value: String) {
     if str_at(obj, path).is_empty() {
         set(obj, path, value);
@@ -211,5 +221,44 @@ fn add_stored_version(obj: &mut Value) {
         stored.push(storage);
         remove(obj, "status.storedVersions");
         set(obj, "status.storedVersions", json!(stored));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn definition(formats: &[(&str, &str)]) -> Value {
+        let mut properties = json!({});
+
+        for (index, (ty, format)) in formats.iter().enumerate() {
+            properties[format!("field{index}").as_str()] = json!({"type": ty, "format": format});
+        }
+
+        let schema = json!({"type": "object", "properties": properties});
+        json!({"spec": {"versions": [{"schema": {"openAPIV3Schema": schema}}]}})
+    }
+
+    #[test]
+    fn a_format_without_effect_gets_a_warning_when_it_is_new() {
+        let strategy = CrdStrategy { is_preview: false };
+
+        let known = definition(&[
+            ("string", "date-time"),
+            ("string", "uuid-4"),
+            ("string", "password"),
+            ("integer", "int64"),
+            ("number", "double"),
+        ]);
+
+        let old = definition(&[("string", "int32")]);
+        let new = definition(&[("string", "int32"), ("integer", "uint8")]);
+
+        assert!(strategy.warnings(&known, None).is_empty());
+        assert_eq!(strategy.warnings(&old, None), [r#"unrecognized format "int32""#]);
+        assert_eq!(
+            strategy.warnings(&new, Some(&old)),
+            [r#"unrecognized format "uint8""#]
+        );
     }
 }

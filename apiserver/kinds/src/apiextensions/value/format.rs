@@ -11,7 +11,23 @@ use crate::names::{dns_label, dns_subdomain};
 
 /// Whether the text has the format.
 pub(super) fn is_valid(format: &str, text: &str) -> bool {
-    match format {
+    verdict(format, text).unwrap_or(true)
+}
+
+/// Whether values of a type in a schema are checked for the format.
+pub(in crate::apiextensions) fn is_known_format(format: &str, ty: &str) -> bool {
+    match ty {
+        "" | "string" => verdict(format, "").is_some(),
+        "integer" => matches!(format, "int32" | "int64"),
+        "number" => matches!(format, "float" | "double"),
+        _ => false,
+    }
+}
+
+/// `None` for an unknown format. Dashes in its name do not count.
+fn verdict(format: &str, text: &str) -> Option<bool> {
+    let is_valid = match format {
+        "password" => true,
         "date" => is_date(text),
         "date-time" | "datetime" => is_date_time(text),
         "duration" => is_duration(text),
@@ -38,10 +54,13 @@ pub(super) fn is_valid(format: &str, text: &str) -> bool {
         "isbn13" => is_isbn(text, 13),
         "creditcard" => is_card(text),
         "ssn" => is_social_security_number(text),
-        "k8s-short-name" => dns_label(text).is_empty(),
-        "k8s-long-name" => dns_subdomain(text).is_empty(),
-        _ => true,
-    }
+        "k8s-short-name" | "k8sshortname" => dns_label(text).is_empty(),
+        "k8s-long-name" | "k8slongname" => dns_subdomain(text).is_empty(),
+        _ if format.contains('-') => return verdict(&format.replace('-', ""), text),
+        _ => return None,
+    };
+
+    Some(is_valid)
 }
 
 fn is_hex(text: &str) -> bool {

@@ -20,6 +20,8 @@ use super::keyed::ItemsByKey;
 use crate::field::{self, BadValue, FieldError, FieldErrorType, FieldErrors, FieldPath};
 use place::ValuePath;
 
+pub(super) use format::is_known_format;
+
 /// The path of errors that belong to no field.
 pub(super) const NOWHERE: &str = "<nil>";
 
