@@ -244,6 +244,11 @@ NODES = Stage(
             steps=[node_tests('scenarios::streams_', KONTIKI_FULL='1')],
         ),
         Part(
+            'certificate-renewal',
+            shows="a node renews a pod's certificate, which the API allows after five minutes",
+            steps=[node_tests('scenarios::containers_get_devices', KONTIKI_FULL='1')],
+        ),
+        Part(
             'troubles',
             shows='the status names the cause for each row of troubleshooting.md',
             takes=patterns('tests::nodes scenarios::troubles::every_server'),
