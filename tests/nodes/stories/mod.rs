@@ -197,28 +197,32 @@ fn next_kubectl_plays_the_stories_with_and_without_the_preview() {
 
     let differences = with_each(&["", NEXT], false, with);
 
-    // The stories are recorded without the gate MaxUnavailableStatefulSet, which adds a default.
-    let [only] = &differences[..] else {
-        panic!("expected one difference:\n{}", differences.join("\n"))
-    };
+    // The stories are recorded without the field `protocol` of 1.37, and without the default of MaxUnavailableStatefulSet.
+    let additions = [
+        (
+            "explain",
+            "      scheme\t",
+            "      protocol\t<string>\n      enum: HTTP1, HTTP2\n",
+        ),
+        ("statefulset", r#""partition""#, r#""maxUnavailable":1,"#),
+    ];
 
-    assert!(
-        only.starts_with(&format!("preview={NEXT}: statefulset ")),
-        "{only}"
-    );
+    assert_eq!(differences.len(), additions.len(), "{}", differences.join("\n"));
 
-    let outputs = only
-        .split_once("--- want\n")
-        .and_then(|(_, outputs)| outputs.split_once("--- got\n"));
+    for (difference, (story, place, added)) in differences.iter().zip(additions) {
+        assert!(
+            difference.starts_with(&format!("preview={NEXT}: {story} ")),
+            "{difference}"
+        );
 
-    let (recorded, got) = outputs.expect("both outputs");
+        let (_, outputs) = difference.split_once("--- want\n").expect("the recorded output");
+        let (recorded, got) = outputs.split_once("--- got\n").expect("the present output");
 
-    assert_eq!(
-        got.trim(),
-        recorded
-            .trim()
-            .replace(r#""partition""#, r#""maxUnavailable":1,"partition""#)
-    );
+        assert_eq!(
+            got.trim(),
+            recorded.replace(place, &format!("{added}{place}")).trim()
+        );
+    }
 }
 
 #[test]
