@@ -74,7 +74,9 @@ impl AutoscalerStatus {
         self.fields["desiredReplicas"] = json!(desired);
 
         // The server omits a zero here, so that the status would differ in each period.
-        if let Some(fields) = self.fields.as_object_mut().filter(|_| current == 0) {
+        if current == 0
+            && let Some(fields) = self.fields.as_object_mut()
+        {
             fields.remove("currentReplicas");
         }
     }

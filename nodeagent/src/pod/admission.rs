@@ -36,9 +36,10 @@ pub struct NodeCapacity {
 
 /// Rejects a pod that sets kernel parameters which are neither safe nor `allowed`.
 pub fn admit_sysctls(pod: &Pod, allowed: &[String], gates: NodeGates) -> Result<(), PodFailure> {
-    sysctls::forbidden(pod, allowed, gates).map_or(Ok(()), |message| {
-        Err(refusal(PodFailureReason::SysctlForbidden, message))
-    })
+    match sysctls::forbidden(pod, allowed, gates) {
+        Some(message) => Err(refusal(PodFailureReason::SysctlForbidden, message)),
+        None => Ok(()),
+    }
 }
 
 /// Rejects a pod whose node selector or required node affinity does not match the node.

@@ -411,14 +411,17 @@ impl RequestRecord {
         let reply = reply.map(|body| self.server.bodies.send(&share, connection, body));
 
         // A response of unknown length holds its seats while it is sent.
-        let reply = match granted.filter(|_| reply.body().size_hint().exact().is_none()) {
-            Some(granted) => reply.map(|body| {
+        let reply = match granted {
+            Some(granted) if reply.body().size_hint().exact().is_none() => reply.map(|body| {
                 Body::new(GuardedBody {
                     body,
                     _kept: for_a_time(granted),
                 })
             }),
-            None => reply,
+            seats => {
+                drop(seats);
+                reply
+            }
         };
 
         self.await_webhook().await;
