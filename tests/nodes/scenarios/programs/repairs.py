@@ -61,7 +61,9 @@ def without_edit(page):
 
 def log(page):
     written = "\x1b[31mold\x1b[0m needle\n" + "hay\n" * 600 + f"\x1b]0;title\x07\x1b[32mnew\x1b[m NEEDLE {MARKUP}\n"
-    run("kubectl", "exec", "-i", "writer", "-c", "main", "--", "sh", "-c", "cat >/proc/1/fd/1", input=written)
+    # containerd ends the input when the output is closed. The second command makes the shell keep it open.
+    script = "cat >/proc/1/fd/1 && true"
+    run("kubectl", "exec", "-i", "writer", "-c", "main", "--", "sh", "-c", script, input=written)
     go(page, "workloads?namespace=shop&pod=writer&container=main")
     page.sees(f"new NEEDLE {MARKUP}", "These are the last 500 lines")
     assert page.run(COLOR, "new") == "rgb(79, 184, 119)"
