@@ -18,6 +18,7 @@ mod host_watch;
 mod images;
 mod kubelet;
 mod leading;
+mod lease_pace;
 mod metrics;
 mod network;
 mod node;
@@ -272,6 +273,7 @@ impl ServerHandle {
             scheduler: config.scheduler.clone().unwrap_or_default(),
             node_grace: config.node_grace.unwrap_or(controllers::NODE_GRACE),
             settings: config.extras.controllers,
+            lease_pace: lease_pace::of_server(&config, &store),
         };
 
         if !config.test.as_ref().is_some_and(TestServer::is_standalone) {
@@ -312,6 +314,7 @@ impl ServerHandle {
         if let Some(node) = config.node {
             let (mut clients, serving) = node::NodeClients::of_server(&api, &material, &node, renewal.dir())?;
             clients.volume_disk = config.data_dir.as_deref().map(disks::of_volumes);
+            clients.lease_pace = leader.lease_pace;
             renewal.add_node(serving);
 
             shutdown = Some(node::spawn(

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use controller_runtime::{Client, failure};
+use controller_runtime::{Client, LeasePace, failure};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use jiff::Timestamp;
@@ -20,8 +20,6 @@ use crate::uptime::ClusterUptime;
 pub(crate) const NAMESPACE: &str = "kube-system";
 /// The annotation with the term of the leader that has written the lease.
 const TERM: &str = "kontiki.local/term";
-/// Time between two renewals.
-const RENEW_EVERY: Duration = Duration::from_secs(10);
 /// Pause after a failed renewal.
 const RETRY: Duration = Duration::from_secs(2);
 /// The value of `leaseDurationSeconds`. It is upstream's default, which tools may compare with the time of
@@ -34,15 +32,17 @@ pub(crate) fn holder() -> String {
     name.trim().to_owned()
 }
 
-/// Renews the lease of a component until cancelled. Each answer confirms the `uptime`.
+/// Renews the lease of a component until cancelled. Each answer confirms the `uptime`, as does each renewal that the `pace`
+/// leaves out.
 pub(crate) fn keep(
     client: Client,
     name: &'static str,
     term: Option<u64>,
+    pace: LeasePace,
     uptime: Option<ClusterUptime>,
     cancel: CancellationToken,
 ) -> BoxFuture<'static, ()> {
-    let start = move |attempt| renew_all(client.clone(), name, term, uptime.clone(), attempt);
+    let start = move |attempt| renew_all(client.clone(), name, term, pace.clone(), uptime.clone(), attempt);
 
     controller_runtime::panics::restarting("lease", cancel, start)
         .map(drop)
@@ -53,34 +53,40 @@ async fn renew_all(
     client: Client,
     name: &'static str,
     term: Option<u64>,
+    pace: LeasePace,
     uptime: Option<ClusterUptime>,
     cancel: CancellationToken,
 ) {
     let holder = holder();
     let mut last: Option<Value> = None;
+    let confirm = || uptime.iter().for_each(ClusterUptime::confirm);
+    let until_next = |every| until_renewal(controller_runtime::clock::now(), every);
 
     loop {
-        let renewed = renew(&client, name, &holder, term, last.take()).await;
+        let extension = pace.extension();
+        let renewed = renew(&client, name, &holder, term, extension, last.take()).await;
 
         // A policy that forbids this lease must not stop all timers.
         if renewed.as_ref().err().is_none_or(failure::is_refusal) {
-            uptime.iter().for_each(ClusterUptime::confirm);
+            confirm();
         }
 
-        let pause = match renewed {
-            Ok(lease) => {
-                last = Some(lease);
-                until_renewal(controller_runtime::clock::now(), RENEW_EVERY)
-            }
-            Err(error) => {
-                tracing::debug!(%error, name, "failed to renew lease");
-                RETRY
+        let pause = async {
+            match renewed {
+                Ok(lease) => {
+                    last = Some(lease);
+                    pace.until_due(extension, until_next, confirm).await;
+                }
+                Err(error) => {
+                    tracing::debug!(%error, name, "failed to renew lease");
+                    tokio::time::sleep(RETRY).await;
+                }
             }
         };
 
         tokio::select! {
             () = cancel.cancelled() => return,
-            () = tokio::time::sleep(pause) => {}
+            () = pause => {}
         }
     }
 }
@@ -90,6 +96,7 @@ async fn renew(
     name: &str,
     holder: &str,
     term: Option<u64>,
+    extension: Duration,
     last: Option<Value>,
 ) -> Result<Value, kube::Error> {
     let found = match last {
@@ -102,7 +109,9 @@ async fn renew(
             lease["metadata"]["annotations"][TERM] = term.to_string().into();
         }
 
-        renewed(lease, holder, controller_runtime::clock::now())
+        let mut lease = renewed(lease, holder, controller_runtime::clock::now());
+        lease["spec"]["leaseDurationSeconds"] = json!(DURATION_SECONDS.unsigned_abs() + extension.as_secs());
+        lease
     };
 
     match found {

@@ -223,6 +223,8 @@ pub struct ControllerOptions {
     pub term: Option<u64>,
     /// Whether the caller holds the Lease after an election. Otherwise the controllers renew it.
     pub is_elected: bool,
+    /// How often the controllers and the node in their process renew their Leases.
+    pub lease_pace: controller_runtime::LeasePace,
     /// The nodes up to this position in the history of the server have had their event of registration.
     pub registered_until: u64,
     /// The pods that other parts of this process have decoded.
@@ -244,6 +246,7 @@ impl ControllerOptions {
             metrics: ControllerMetrics::default(),
             term: None,
             is_elected: false,
+            lease_pace: controller_runtime::LeasePace::default(),
             registered_until: 0,
             pods: DecodedPods::default(),
         }
@@ -398,6 +401,7 @@ fn start_uptime(context: &mut ControllerContext<'_>, options: &ControllerOptions
             client,
             "kube-controller-manager",
             options.term,
+            options.lease_pace.clone(),
             Some(uptime),
             cancel,
         ));

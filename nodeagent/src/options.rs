@@ -105,9 +105,11 @@ pub struct AgentOptions {
     pub capacity: CapacityOverrides,
     /// Cancelled when the host shuts down. The agent then ends its pods, and stops.
     pub host_stopping: CancellationToken,
-    /// Turns the interval of the lease into the time until its next renewal. In the process of a server, the renewal can
-    /// share a sync with those of the server.
+    /// Turns the interval of the lease or of the status into the time until it is next written. In the process of a server,
+    /// that can share a sync with the renewals of the server.
     pub until_renewal: fn(Duration) -> Duration,
+    /// How often the lease is renewed.
+    pub lease_pace: ::controller_runtime::LeasePace,
     /// The metrics that the agent updates.
     pub metrics: AgentMetrics,
 }
@@ -239,6 +241,7 @@ impl AgentOptions {
             capacity: CapacityOverrides::default(),
             host_stopping: CancellationToken::new(),
             until_renewal: std::convert::identity,
+            lease_pace: ::controller_runtime::LeasePace::default(),
             metrics: AgentMetrics::default(),
         }
     }

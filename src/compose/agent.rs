@@ -67,6 +67,7 @@ impl AgentHandle {
             proxy: worker.client("kube-proxy"),
             is_separate: false,
             is_of_server: false,
+            lease_pace: controller_runtime::LeasePace::default(),
             tls: serving.borrow().clone(),
             renewed: Some(renewed),
             moved_server: Some(moved_server),

@@ -47,6 +47,7 @@ pub(super) struct ControllerInputs {
     /// Time without a report after which a node is not ready.
     pub(super) node_grace: jiff::SignedDuration,
     pub(super) settings: controllers::ControllerSettings,
+    pub(super) lease_pace: controller_runtime::LeasePace,
     pub(super) scheduler: controllers::scheduler::SchedulerConfig,
     /// Names and addresses in the certificates of the servers that every server has, such as those of a load balancer.
     pub(super) server_names: Vec<String>,
@@ -186,6 +187,7 @@ async fn lead(
     options.registered_until = api.reset_at();
     options.node_grace = parts.node_grace;
     options.settings = parts.settings;
+    options.lease_pace = parts.lease_pace.clone();
     options.gates = gates;
     options.cluster_cidrs = parts.cluster.cluster_cidr.texts();
 
@@ -208,7 +210,8 @@ async fn lead(
     let controllers =
         has(OptionalComponent::Controllers).then(|| controllers::run(manager, options, until.clone()));
 
-    let config = parts.scheduler.with_gates(gates);
+    let mut config = parts.scheduler.with_gates(gates);
+    config.lease_pace = parts.lease_pace;
 
     let scheduling = has(OptionalComponent::Scheduler)
         .then(|| controllers::scheduler::run(scheduler, config, term, parts.metrics, until.clone()));

@@ -181,6 +181,7 @@ pub(super) struct NodeClients {
     pub(super) is_separate: bool,
     /// Whether the node runs in the process of a server.
     pub(super) is_of_server: bool,
+    pub(super) lease_pace: controller_runtime::LeasePace,
     pub(super) tls: nodeagent::ServerTls,
     /// Later certificates of the node agent.
     pub(super) renewed: Option<watch::Receiver<nodeagent::ServerTls>>,
@@ -223,6 +224,7 @@ impl NodeClients {
             ),
             is_separate: false,
             is_of_server: true,
+            lease_pace: controller_runtime::LeasePace::default(),
             tls,
             renewed: Some(renewed),
             moved_server: None,
@@ -284,6 +286,7 @@ pub(super) fn spawn(
         options.until_renewal = |every| apiserver::until_renewal(jiff::Timestamp::now(), every);
     }
 
+    options.lease_pace = clients.lease_pace;
     options.tls = Some(clients.tls);
     options.renewed_tls = clients.renewed;
     options.moved_server = clients.moved_server;

@@ -168,6 +168,7 @@ pub async fn agent(
         proxy: client,
         is_separate: true,
         is_of_server: false,
+        lease_pace: controller_runtime::LeasePace::default(),
         tls,
         renewed: None,
         moved_server: None,

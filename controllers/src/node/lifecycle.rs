@@ -8,8 +8,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use controller_runtime::{
-    Action, Cache, Client, DeleteOptions, EventRecorder, EventType, ObjectKey, ObjectMetadata,
-    ObjectReference, ObjectView as _, PatchKind, Reconcile, WatchSource, WorkQueue, failure,
+    Action, Cache, CacheChange, Client, DeleteOptions, EventRecorder, EventType, LeasePace, ObjectKey,
+    ObjectMetadata, ObjectReference, ObjectView as _, PatchKind, Reconcile, WatchSource, WorkQueue, failure,
 };
 use jiff::{SignedDuration, Timestamp};
 use json_tree::{Value, json};
@@ -36,6 +36,8 @@ const RETRY_MAX: Duration = Duration::from_secs(5);
 /// Longest wait for the cache to show a write of this controller.
 const LAG_MAX: Duration = Duration::from_secs(5);
 const LEASE_NAMESPACE: &str = "kube-node-lease";
+/// The usual duration of the lease of a node.
+const LEASE_SECONDS: i64 = 40;
 
 /// The reason why the pods of a node are not evicted yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -50,6 +52,9 @@ enum EvictionHold {
 /// The node of a zone whose eviction began last, and when.
 type LastEvictionByZone = BTreeMap<String, (String, Instant)>;
 
+/// By name of the node.
+type LastHeartbeats = Mutex<BTreeMap<String, LastHeartbeat>>;
+
 type ApiWriteResult = Result<(), kube::Error>;
 
 /// The last sign of life of a node.
@@ -62,6 +67,8 @@ struct LastHeartbeat {
     arrived: Instant,
     /// The same moment, or the end of a later outage, on the wall clock as it is now.
     at: Timestamp,
+    /// The time by which the node has said that its next renewal comes later than usual.
+    extension: SignedDuration,
     /// Whether the pods have been marked since the node was last ready.
     are_pods_marked: bool,
     /// Since when the other nodes permit the eviction of its pods.
@@ -80,7 +87,7 @@ struct NodeLifecycleController {
     nodes: Cache<Node>,
     leases: Cache<Lease>,
     pods: Cache<Pod>,
-    reports: Mutex<BTreeMap<String, LastHeartbeat>>,
+    reports: Arc<LastHeartbeats>,
     /// By name of the node. Nodes without a NoExecute taint have no entry.
     waits: Mutex<BTreeMap<String, TolerationTimers>>,
     turns: Mutex<LastEvictionByZone>,
@@ -90,6 +97,7 @@ struct NodeLifecycleController {
     /// Time without a report after which a node is not ready.
     grace: SignedDuration,
     startup_grace: SignedDuration,
+    lease_pace: LeasePace,
     registered_until: u64,
     uptime: ClusterUptime,
     metrics: ControllerMetrics,
@@ -127,8 +135,21 @@ pub(crate) fn start(
         }
     });
 
+    let reports = Arc::<LastHeartbeats>::default();
+    let noted = Arc::clone(&reports);
     let renewed = queue.clone();
-    leases.on_change(move |change| renewed.add(ObjectKey::new("", change.latest().metadata.name.clone())));
+    let renewing = nodes.clone();
+
+    leases.on_change(move |change| {
+        let key = ObjectKey::new("", change.latest().metadata.name.clone());
+        let is_usual = note_renewal(&noted, change);
+
+        // A ready node is always queued for the end of its grace period, and is then postponed by the renewals since.
+        if !is_usual || !renewing.get(&key).is_some_and(|node| node.is_ready()) {
+            renewed.add(key);
+        }
+    });
+
     let placed = queue.clone();
     let tainted = nodes.clone();
 
@@ -160,12 +181,13 @@ pub(crate) fn start(
         nodes: nodes.clone(),
         leases: leases.clone(),
         pods: pods.clone(),
-        reports: Mutex::default(),
+        reports,
         waits: Mutex::default(),
         turns: Mutex::default(),
         zones,
         ipam,
         grace: options.node_grace,
+        lease_pace: options.lease_pace.clone(),
         registered_until: options.registered_until,
         startup_grace: context.settings.node_startup_grace,
         metrics: context.metrics.clone(),
@@ -178,6 +200,28 @@ pub(crate) fn start(
         4,
         vec![nodes.synced(), pods.synced(), leases.synced()],
     );
+}
+
+/// Records a renewal as a sign of life. Returns whether the node is known and its lease has kept its duration.
+fn note_renewal(reports: &LastHeartbeats, change: &CacheChange<'_, Lease>) -> bool {
+    // The deletion of the lease is no sign of life.
+    let Some(new) = change.new else {
+        return false;
+    };
+
+    let mut reports = reports.lock().unwrap_or_else(PoisonError::into_inner);
+
+    let Some(report) = reports.get_mut(&new.metadata.name) else {
+        return false;
+    };
+
+    let old = change.old.map(|old| &old.spec);
+
+    if new.spec.renew_time.is_some() && new.spec.renew_time != old.and_then(|old| old.renew_time) {
+        report.arrived = Instant::now();
+    }
+
+    old.is_some_and(|old| old.lease_duration_seconds == new.spec.lease_duration_seconds)
 }
 
 fn export(metrics: &ControllerMetrics, zones: &Arc<Mutex<ZoneHealth>>) {
@@ -243,7 +287,7 @@ impl Reconcile for NodeLifecycleController {
         let view = NodeHealthView {
             node: &node,
             reported: report.at,
-            grace: self.grace,
+            grace: self.grace.saturating_add(report.extension),
             startup_grace: self.startup_grace,
             may_evict: hold == EvictionHold::No,
             now,
@@ -325,7 +369,7 @@ impl NodeLifecycleController {
 
         // Conditions that this controller writes keep the heartbeat, so that they do not count as a report.
         let times = (
-            lease.and_then(|lease| lease.spec.renew_time),
+            lease.as_ref().and_then(|lease| lease.spec.renew_time),
             ready.and_then(|ready| ready.last_heartbeat_time),
         );
 
@@ -338,16 +382,22 @@ impl NodeLifecycleController {
                 times,
                 arrived: Instant::now(),
                 at: now,
+                extension: SignedDuration::ZERO,
                 are_pods_marked: false,
                 evictable_since: None,
                 written: None,
             });
 
-        // The deletion of the lease is no sign of life.
-        let is_new = |new: Option<Timestamp>, old| new.is_some() && new != old;
-
-        if is_new(times.0, report.times.0) || is_new(times.1, report.times.1) {
+        // Renewals of the lease were noted when they arrived.
+        if times.1.is_some() && times.1 != report.times.1 {
             report.arrived = Instant::now();
+        }
+
+        // As upstream, the duration of a lease means nothing for other nodes.
+        if let Some(seconds) = lease.and_then(|lease| lease.spec.lease_duration_seconds)
+            && self.lease_pace.applies_to(&node.metadata.name)
+        {
+            report.extension = SignedDuration::from_secs(seconds.saturating_sub(LEASE_SECONDS).max(0));
         }
 
         report.times = times;

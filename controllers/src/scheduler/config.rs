@@ -46,6 +46,8 @@ pub struct SchedulerConfig {
     pub(super) backoff: SchedulingBackoff,
     /// Whether the caller holds the Lease after an election. Otherwise the scheduler renews it.
     pub is_elected: bool,
+    /// How often it does that.
+    pub lease_pace: controller_runtime::LeasePace,
     /// The pods that other parts of this process have decoded.
     pub pods: crate::DecodedPods,
     /// Gives other parts of this process the reasons for which a pod waits.
@@ -59,6 +61,7 @@ impl Default for SchedulerConfig {
             extenders: Vec::new(),
             backoff: SchedulingBackoff::default(),
             is_elected: false,
+            lease_pace: controller_runtime::LeasePace::default(),
             pods: crate::DecodedPods::default(),
             explainer: super::SchedulingExplainer::default(),
         }

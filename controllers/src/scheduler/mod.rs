@@ -206,7 +206,15 @@ fn start(
     } else {
         let term = None;
         let uptime = None;
-        let renewals = lease::keep(client.clone(), "kube-scheduler", term, uptime, cancel.clone());
+        let pace = config.lease_pace;
+        let renewals = lease::keep(
+            client.clone(),
+            "kube-scheduler",
+            term,
+            pace,
+            uptime,
+            cancel.clone(),
+        );
 
         Some(tasks::spawn(renewals))
     };

@@ -107,6 +107,7 @@ pub(crate) struct Lease {
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct LeaseSpec {
     pub(crate) renew_time: Option<Timestamp>,
+    pub(crate) lease_duration_seconds: Option<i64>,
 }
 
 impl ObjectView for Lease {

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use ::controller_runtime::failure::is_not_found;
-use ::controller_runtime::{Client, ResourceType};
+use ::controller_runtime::{Client, LeasePace, ResourceType};
 use jiff::Timestamp;
 use json_tree::{Value, json};
 use k8s_openapi::api::coordination::v1::Lease;
@@ -15,12 +15,10 @@ use tokio_util::sync::CancellationToken;
 
 use crate::request;
 
-/// Time between two renewals; upstream's value.
-const RENEW_EVERY: Duration = Duration::from_secs(10);
 /// Pause after a failed renewal.
 const RETRY: Duration = Duration::from_secs(1);
-/// Time without a renewal after which the node counts as lost.
-const DURATION_SECONDS: i32 = 40;
+/// Time without a renewal after which the node counts as lost; upstream's value.
+const DURATION: Duration = Duration::from_secs(40);
 /// Namespace of all nodes' leases.
 const NAMESPACE: &str = "kube-node-lease";
 
@@ -28,34 +26,44 @@ const NAMESPACE: &str = "kube-node-lease";
 pub async fn run(
     client: Client,
     node: Node,
+    pace: LeasePace,
     until_renewal: fn(Duration) -> Duration,
     shutdown: CancellationToken,
 ) {
     let mut last: Option<Value> = None;
 
     loop {
-        let renewed = request::within(request::SHORT, renew(&client, &node, last.take())).await;
+        let extension = pace.extension();
+        let renewing = renew(&client, &node, DURATION + extension, last.take());
+        let renewed = request::within(request::SHORT, renewing).await;
 
-        let pause = match renewed {
-            Ok(lease) => {
-                last = Some(lease);
-                until_renewal(RENEW_EVERY)
-            }
-            Err(error) => {
-                tracing::debug!(%error, "failed to renew node lease, retrying");
-                RETRY
+        let pause = async {
+            match renewed {
+                Ok(lease) => {
+                    last = Some(lease);
+                    pace.until_due(extension, until_renewal, || {}).await;
+                }
+                Err(error) => {
+                    tracing::debug!(%error, "failed to renew node lease, retrying");
+                    tokio::time::sleep(RETRY).await;
+                }
             }
         };
 
         tokio::select! {
             () = shutdown.cancelled() => return,
-            () = tokio::time::sleep(pause) => {}
+            () = pause => {}
         }
     }
 }
 
 /// Renews the lease, or creates it. Fields that other clients have set are kept.
-async fn renew(client: &Client, node: &Node, last: Option<Value>) -> Result<Value, kube::Error> {
+async fn renew(
+    client: &Client,
+    node: &Node,
+    duration: Duration,
+    last: Option<Value>,
+) -> Result<Value, kube::Error> {
     let resource = ResourceType::of::<Lease>();
     let name = node.metadata.name.as_deref().unwrap_or_default();
 
@@ -66,7 +74,7 @@ async fn renew(client: &Client, node: &Node, last: Option<Value>) -> Result<Valu
 
     match lease {
         Ok(mut lease) => {
-            lease["spec"] = spec(name);
+            lease["spec"] = spec(name, duration);
             let owners = &mut lease["metadata"]["ownerReferences"];
 
             if owners.is_null() {
@@ -82,7 +90,7 @@ async fn renew(client: &Client, node: &Node, last: Option<Value>) -> Result<Valu
                 "apiVersion": resource.api_version(),
                 "kind": resource.kind,
                 "metadata": { "name": name, "namespace": NAMESPACE, "ownerReferences": [owner(node)] },
-                "spec": spec(name),
+                "spec": spec(name, duration),
             });
 
             client.create_whole(&resource, (NAMESPACE, "", ""), &lease).await
@@ -91,10 +99,10 @@ async fn renew(client: &Client, node: &Node, last: Option<Value>) -> Result<Valu
     }
 }
 
-fn spec(holder: &str) -> Value {
+fn spec(holder: &str, duration: Duration) -> Value {
     json!({
         "holderIdentity": holder,
-        "leaseDurationSeconds": DURATION_SECONDS,
+        "leaseDurationSeconds": duration.as_secs(),
         "renewTime": MicroTime(Timestamp::now()),
     })
 }
@@ -122,6 +130,7 @@ mod tests {
         tokio::spawn(run(
             Client::new(kube::Client::new(service, "default")),
             node,
+            LeasePace::default(),
             |every| every,
             CancellationToken::new(),
         ));

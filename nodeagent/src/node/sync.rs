@@ -8,7 +8,7 @@ use ::controller_runtime::failure::{is_already_exists, is_not_found};
 use ::controller_runtime::{PatchKind, ResourceType};
 use api_objects::datasets::SPACE;
 use api_objects::directories::KEPT;
-use jiff::{SignedDuration, Timestamp};
+use jiff::Timestamp;
 use json_tree::{Value, json};
 use k8s_openapi::api::core::v1::{Node, NodeCondition, NodeStatus};
 use tokio_util::sync::CancellationToken;
@@ -32,7 +32,7 @@ const CHECK_EARLY: Duration = Duration::from_millis(250);
 /// Time without a list of the containers after which the node is not ready; upstream's value.
 const LIST_AGE_MAX: Duration = Duration::from_secs(180);
 /// Time after which an unchanged status is sent again.
-const SEND_EVERY: SignedDuration = SignedDuration::from_secs(300);
+const SEND_EVERY: Duration = Duration::from_mins(5);
 
 /// Registers the node and returns its object. Retries until it succeeds.
 pub async fn register(context: &AgentContext, port: Option<u16>) -> Node {
@@ -170,6 +170,7 @@ impl NodeTasks {
                 lease::run(
                     context.objects.client().clone(),
                     node.clone(),
+                    context.options.lease_pace.clone(),
                     context.options.until_renewal,
                     stop.clone(),
                 )
@@ -226,7 +227,7 @@ pub async fn run(context: Arc<AgentContext>, node: Node, port: Option<u16>, shut
 
     let mut stored = node.status.clone().unwrap_or_default();
     let mut cidrs = pod_cidrs(&context, &node);
-    let mut sent: Option<Timestamp> = None;
+    let mut repeat_at: Option<Timestamp> = None;
     let mut accepted = NodeStatus::default();
     let mut conflist = cni::CniConflist::default();
     let mut node_pressure = context.node_pressure.subscribe();
@@ -241,26 +242,26 @@ pub async fn run(context: Arc<AgentContext>, node: Node, port: Option<u16>, shut
                 stored = merged(stored, &node);
 
                 if own_part(&node, &stored) != accepted {
-                    sent = None;
+                    repeat_at = None;
                 }
 
                 if node.metadata.uid != dependents.uid {
                     dependents = NodeTasks::start(&context, &node, true, &shutdown);
-                    sent = None;
+                    repeat_at = None;
                 }
 
                 correct_volumes(&context, &node).await;
                 offer_extended(&context, &node).await;
                 label_handlers(&context, &node).await;
             }
-            Err(error) if is_not_found(&error) => sent = None,
+            Err(error) if is_not_found(&error) => repeat_at = None,
             Err(error) => tracing::debug!(%error, "failed to read the node, retrying"),
         }
 
         let observation = observe(&context, port, (&mut conflist, &cidrs), is_ready(&stored)).await;
         let now = observation.now;
         let status = object::status(&context.options, &context.facts, &observation, &stored);
-        let due = sent.is_none_or(|sent| now.duration_since(sent) >= SEND_EVERY);
+        let due = repeat_at.is_none_or(|at| now >= at);
 
         if due || object::differs(&stored, &status) {
             match send(&context, &status).await {
@@ -269,32 +270,41 @@ pub async fn run(context: Arc<AgentContext>, node: Node, port: Option<u16>, shut
                     cidrs = pod_cidrs(&context, &node);
                     accepted = own_part(&node, &status);
                     stored = merged(status, &node);
-                    sent = Some(now);
+                    repeat_at = Some(now + until_repeat(context.options.until_renewal));
                 }
                 // The object was deleted while the agent runs, so it is registered again.
                 Err(error) if is_not_found(&error) => {
                     tracing::warn!("the Node object was deleted, registering again");
                     stored = register(&context, port).await.status.unwrap_or_default();
-                    sent = None;
+                    repeat_at = None;
                 }
                 Err(error) => tracing::debug!(%error, "failed to update node status, retrying"),
             }
         }
 
-        let pause = if observation.not_ready.is_some() || sent.is_none() {
+        let pause = if observation.not_ready.is_some() || repeat_at.is_none() {
             CHECK_EARLY
         } else {
-            CHECK_EVERY
+            (context.options.until_renewal)(CHECK_EVERY)
         };
 
         tokio::select! {
             () = shutdown.cancelled() => return,
             () = tokio::time::sleep(pause) => {}
             _ = node_pressure.changed() => {}
-            _ = gates.changed() => sent = None,
+            _ = gates.changed() => repeat_at = None,
             _ = devices.changed() => tokio::time::sleep(CHECK_EARLY).await,
         }
     }
+}
+
+/// The time until an unchanged status is due. For the node of a server, that is at a full minute, when even a cluster of one
+/// host writes to its disk anyway.
+fn until_repeat(until_renewal: fn(Duration) -> Duration) -> Duration {
+    let minute = Duration::from_mins(1);
+
+    // The check at that time may come slightly early.
+    SEND_EVERY - minute + until_renewal(minute) - CHECK_EARLY
 }
 
 /// Makes the extended resources in the capacity allocatable. A failure is repeated with the next check.

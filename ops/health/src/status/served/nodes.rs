@@ -21,8 +21,6 @@ use kontiki_cluster::clock;
 use kontiki_cluster::node_report::{ANNOTATION, CertificateDates, DiskPurpose, DiskState, NodeReport};
 use values::command_line;
 
-/// Three missed renewals. The node becomes NotReady 20 seconds later.
-pub(super) const SILENCE_MAX: SignedDuration = SignedDuration::from_secs(30);
 /// The time of the server has whole seconds, and a renewal may wait for some seconds before the server reads its clock.
 const SKEW_MAX: SignedDuration = SignedDuration::from_secs(8);
 /// A node writes its report at the latest 30 seconds after it has registered.
@@ -112,14 +110,11 @@ fn report_of(node: &UntypedObject) -> Option<serde_json::Result<NodeReport>> {
     (!is_stale).then_some(report)
 }
 
-fn of_lease(
-    node: &UntypedObject,
-    LeaseRenewal { claimed, stored }: LeaseRenewal,
-    now: Timestamp,
-) -> Option<HealthFinding> {
+fn of_lease(node: &UntypedObject, renewal: LeaseRenewal, now: Timestamp) -> Option<HealthFinding> {
     let about = FindingObject::new("node", &node.metadata);
+    let LeaseRenewal { claimed, stored, .. } = renewal;
 
-    if now.duration_since(stored) >= SILENCE_MAX {
+    if renewal.is_overdue(now) {
         let state = format!("has not contacted the servers since {stored:.0}");
 
         return Some(about.finding(
@@ -474,15 +469,24 @@ mod tests {
 
     #[test]
     fn a_wrong_clock_is_not_taken_for_silence() {
-        for (claimed, stored, expected) in [
-            (-9, -9, None),
-            (-35, -35, Some(FindingName::NodeSilent)),
-            (-300, -5, Some(FindingName::NodeClockSkew)),
-            (20, -5, Some(FindingName::NodeClockSkew)),
-            (900, -35, Some(FindingName::NodeSilent)),
+        for (claimed, stored, duration, expected) in [
+            (-9, -9, 40, None),
+            (-35, -35, 40, Some(FindingName::NodeSilent)),
+            (-300, -5, 40, Some(FindingName::NodeClockSkew)),
+            (20, -5, 40, Some(FindingName::NodeClockSkew)),
+            (900, -35, 40, Some(FindingName::NodeSilent)),
+            (-61, -61, 90, None),
+            (-80, -80, 90, Some(FindingName::NodeSilent)),
         ] {
             let [claimed, stored] = [claimed, stored].map(|seconds| NOW + SignedDuration::from_secs(seconds));
-            let found = of_lease(&UntypedObject::default(), LeaseRenewal { claimed, stored }, NOW);
+
+            let renewal = LeaseRenewal {
+                claimed,
+                stored,
+                duration: SignedDuration::from_secs(duration),
+            };
+
+            let found = of_lease(&UntypedObject::default(), renewal, NOW);
 
             assert_eq!(
                 found.and_then(|finding| FindingName::of(&finding.name)),

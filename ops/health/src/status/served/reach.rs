@@ -10,7 +10,6 @@ use http_body_util::{BodyExt as _, Limited};
 use json_tree::Value;
 use netproxy::views::{NODES, UntypedObject, text};
 
-use super::nodes::SILENCE_MAX;
 use super::outcome::{CheckOutput, FindingObject, GRACE, quoted};
 use super::sources::{CheckError, CheckSources, has_lasted, is_ready, is_simulated};
 use crate::status::catalog::FindingName;
@@ -45,7 +44,7 @@ pub(super) async fn check(sources: &CheckSources, probes: &AgentProbes) -> Resul
             && !is_simulated(node)
             && text(&node.status["nodeInfo"]["kubeletVersion"]).contains("kontiki")
             && has_lasted(node.metadata.creation_timestamp, GRACE, now)
-            && renewal.is_some_and(|renewal| now.duration_since(renewal.stored) < SILENCE_MAX)
+            && renewal.is_some_and(|renewal| !renewal.is_overdue(now))
     };
 
     let nodes: Vec<_> = sources.nodes().await?.iter().filter(is_expected).collect();

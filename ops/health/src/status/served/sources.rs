@@ -25,6 +25,10 @@ use super::memory::VersionMemory;
 pub(super) const CONFIG_MAPS: ResourceType = ResourceType::namespaced("", "v1", "configmaps", "ConfigMap");
 const EVENTS: ResourceType = ResourceType::namespaced("", "v1", "events", "Event");
 const LEASES: ResourceType = ResourceType::namespaced("coordination.k8s.io", "v1", "leases", "Lease");
+/// The duration of the Lease of a node, unless it is the only host of its cluster.
+const LEASE_USUAL: SignedDuration = SignedDuration::from_secs(40);
+/// The time before the end of its Lease from which a node counts as silent.
+const LEASE_WARNING: SignedDuration = SignedDuration::from_secs(10);
 
 const PAGE_SIZE: usize = 500;
 /// Objects of the cluster in one list. Upstream supports fewer of each kind.
@@ -94,6 +98,14 @@ pub(super) struct CheckSources {
 pub(super) struct LeaseRenewal {
     pub(super) claimed: Timestamp,
     pub(super) stored: Timestamp,
+    pub(super) duration: SignedDuration,
+}
+
+impl LeaseRenewal {
+    /// Whether the Lease is about to expire. With the usual duration, the node has then missed three renewals.
+    pub(super) fn is_overdue(self, now: Timestamp) -> bool {
+        now.duration_since(self.stored) >= self.duration.max(LEASE_USUAL) - LEASE_WARNING
+    }
 }
 
 /// What the EndpointSlices of a Service say.
@@ -250,10 +262,16 @@ impl CheckSources {
             let entries = items(&lease["metadata"]["managedFields"]).iter();
             let renewing = entries.filter(|entry| entry["fieldsV1"]["f:spec"]["f:renewTime"].is_object());
             let stored = renewing.filter_map(|entry| time(&entry["time"])).max()?;
+            let seconds = lease["spec"]["leaseDurationSeconds"].as_i64().unwrap_or(0);
+            let duration = SignedDuration::from_secs(seconds);
 
             Some((
                 text(&lease["metadata"]["name"]).to_owned(),
-                LeaseRenewal { claimed, stored },
+                LeaseRenewal {
+                    claimed,
+                    stored,
+                    duration,
+                },
             ))
         };
 
