@@ -10,15 +10,16 @@ use crate::env::Env;
 use crate::error::ProposeError;
 use crate::housekeeping::{CompactionPlanner, MARK_INTERVAL, StoreLimits};
 use crate::machine::PublishedState;
-use crate::proposal::proposal_id;
+use crate::proposal::{ProposalPatience, proposal_id};
 use crate::replica::Replica;
 use crate::space::DiskSpace;
 
 /// How long housekeeping waits after a write, so that it handles many writes at once.
 const HOUSEKEEPING_INTERVAL: Duration = Duration::from_millis(250);
 
-/// A compaction for age waits this part of that age for the next write, to share its sync: 15 seconds of ten minutes.
-const PATIENCE_PARTS: u32 = 40;
+/// A compaction for age waits this part of that age for the next write, to share its sync: 75 seconds of ten minutes. An
+/// idle cluster of one host writes once a minute.
+const PATIENCE_PARTS: u32 = 8;
 
 /// How often a full disk is checked for free space.
 const SPACE_INTERVAL: Duration = Duration::from_secs(2);
@@ -59,9 +60,9 @@ impl StoreMaintenance {
                 let may_wait = replica.is_alone() && !is_crowded(shared.state().history(), &limits);
 
                 let patience = if may_wait {
-                    limits.history_age_max / PATIENCE_PARTS
+                    ProposalPatience::WhenQuiet(limits.history_age_max / PATIENCE_PARTS)
                 } else {
-                    Duration::ZERO
+                    ProposalPatience::None
                 };
 
                 let written = replica.submitter().submit(command, None, patience).await;

@@ -15,15 +15,46 @@ pub(crate) const LEASES: &str = "leases.coordination.k8s.io";
 /// How long a renewal waits for the others. On a slow processor, each takes milliseconds before it is proposed.
 const RENEWAL_PATIENCE: Duration = Duration::from_millis(20);
 
-/// How long a command may wait for others in a quiet store, to share their sync.
-pub(crate) fn patience(body: &CommandBody) -> Duration {
-    let CommandBody::Transact(transaction) = body else {
-        return Duration::ZERO;
-    };
+/// What precedes the name of a node in that of its user.
+const NODE_USER_PREFIX: &str = "system:node:";
 
-    match &transaction.operations[..] {
-        [WriteOperation::Put(object)] if *object.key.resource == *LEASES => RENEWAL_PATIENCE,
-        _ => Duration::ZERO,
+/// How long a command may wait for others, to share their sync.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ProposalPatience {
+    None,
+    /// Only after a time without proposals, so that it never limits the rate of a client.
+    WhenQuiet(Duration),
+    /// For a client that writes seconds apart.
+    Always(Duration),
+}
+
+impl ProposalPatience {
+    pub(crate) fn of(body: &CommandBody) -> Self {
+        let CommandBody::Transact(transaction) = body else {
+            return Self::None;
+        };
+
+        let lease = match &transaction.operations[..] {
+            [WriteOperation::Put(object)] if *object.key.resource == *LEASES => &object.key,
+            _ => return Self::None,
+        };
+
+        let user = transaction.origin.as_ref().map_or("", |origin| &*origin.user);
+
+        // A large cluster is never quiet, and each of its nodes would cost a sync every ten seconds.
+        if user.strip_prefix(NODE_USER_PREFIX) == Some(&*lease.name) {
+            Self::Always(RENEWAL_PATIENCE)
+        } else {
+            Self::WhenQuiet(RENEWAL_PATIENCE)
+        }
+    }
+
+    pub(crate) fn wait_max(self, is_quiet: bool) -> Duration {
+        match self {
+            Self::Always(wait) => wait,
+            Self::WhenQuiet(wait) if is_quiet => wait,
+            Self::WhenQuiet(_) | Self::None => Duration::ZERO,
+        }
     }
 }
 

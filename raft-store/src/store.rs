@@ -31,7 +31,7 @@ use crate::housekeeping::StoreLimits;
 use crate::machine::PublishedState;
 use crate::maintenance::{StoreMaintenance, watch_space};
 use crate::member_id::MemberId;
-use crate::proposal::{patience, proposal_id};
+use crate::proposal::{ProposalPatience, proposal_id};
 use crate::raft_metrics::{RaftMetrics, RaftProgress};
 use crate::replica::backup::FrozenState;
 use crate::replica::transport::{PeerConfig, PeerRefusal, PeerReply, PeerRequest, SnapshotReceiver};
@@ -426,7 +426,7 @@ impl Store {
         let proposal = proposal_id(&self.inner.env);
         let mut outcome = self.inner.shared.expect_outcome(proposal);
 
-        let patience = patience(&body);
+        let patience = ProposalPatience::of(&body);
         let writing = submitter.submit(Command::new(proposal, body), Some(room), patience);
 
         let written = match tokio::time::timeout(WRITE_WAIT_MAX, writing).await {

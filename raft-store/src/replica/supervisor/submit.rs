@@ -1,6 +1,6 @@
 //! Passes proposals to the engine in batches. Those that arrive while a batch is being committed form the next one, so they
 //! share its sync, its messages and the work of the engine. A proposal that finds no batch in progress does not wait, unless it
-//! has patience: in a quiet store, periodic writes wait for each other, so that the disk writes one page for all of them.
+//! has patience: periodic writes wait for each other, so that all of them cost one sync. Any other write ends their wait.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -18,7 +18,7 @@ use tokio::time::{Instant, Sleep};
 
 use super::Replica;
 use crate::error::ProposeError;
-use crate::proposal::TRANSACTION_BYTES_MAX;
+use crate::proposal::{ProposalPatience, TRANSACTION_BYTES_MAX};
 use crate::replica::member::{BATCH_MAX, COMMIT_WAIT_MAX};
 use crate::replica::runtime::queue::{self, BoundedQueue};
 use crate::replica::types::{Proposal, TypeConfig, WriteObserver, WriteResponder};
@@ -36,7 +36,7 @@ const SPLIT_MIN: usize = 16;
 /// How long a batch waits for the commit of the previous one. Without a quorum, that never happens.
 const TURN_WAIT_MAX: Duration = Duration::from_millis(20);
 
-/// Patience counts only after this time without a proposal, so it never limits the rate of writes.
+/// The store is quiet after this time without a proposal.
 const QUIET: Duration = Duration::from_millis(200);
 
 /// Receives the result of [`Replica::write`]. If it is closed, the outcome is unknown.
@@ -47,8 +47,7 @@ type EngineResult = openraft::raft::ClientWriteResult<TypeConfig>;
 struct Submission {
     command: Arc<Command>,
     began: Instant,
-    /// How long it may wait for other proposals.
-    patience: Duration,
+    patience: ProposalPatience,
     answer: oneshot::Sender<Result<(), ProposeError>>,
     _room: Option<OwnedSemaphorePermit>,
 }
@@ -126,7 +125,7 @@ impl ProposalSubmitter {
         &self,
         command: Command,
         room: Option<OwnedSemaphorePermit>,
-        patience: Duration,
+        patience: ProposalPatience,
     ) -> WriteReceiver {
         let (answer, written) = oneshot::channel();
         let command = Arc::new(command);
@@ -160,11 +159,12 @@ impl ProposalBatcher {
         let mut before = 0;
 
         while let Some(first) = self.next().await {
-            let is_patient = !first.patience.is_zero() && first.began >= busy_at + QUIET;
+            let is_quiet = first.began >= busy_at + QUIET;
+            let is_patient = !first.patience.wait_max(is_quiet).is_zero();
             let mut batch = vec![first];
 
             if is_patient && replica.member().log().is_durable() {
-                self.gather(&mut batch).await;
+                self.gather(&mut batch, is_quiet).await;
             }
 
             let more = self
@@ -211,9 +211,11 @@ impl ProposalBatcher {
     }
 
     /// Adds the proposals that arrive until the patience of one has ended.
-    async fn gather(&mut self, batch: &mut Vec<Submission>) {
+    async fn gather(&mut self, batch: &mut Vec<Submission>, is_quiet: bool) {
+        let end = |waiting: &Submission| waiting.began + waiting.patience.wait_max(is_quiet);
+
         while batch.len() < SPLIT_MIN
-            && let Some(until) = batch.iter().map(|waiting| waiting.began + waiting.patience).min()
+            && let Some(until) = batch.iter().map(end).min()
             && until > Instant::now()
             && let Ok(Some(next)) = tokio::time::timeout_at(until, self.next()).await
         {
