@@ -121,8 +121,13 @@ impl Auditor {
     pub(crate) fn begin(&self, request: AuditedRequest, is_in_process: bool) -> Option<AuditEventDraft> {
         let mut decision = *self.policy.decide(&request.user, &request.info);
 
-        decision.only_failures =
-            is_in_process && self.policy.is_builtin && routine::is_routine(&request.user, &request.info);
+        decision.only_failures = is_in_process
+            && self.policy.is_builtin
+            && routine::is_routine(
+                &request.user,
+                &request.info,
+                request.uri.query().unwrap_or_default(),
+            );
 
         if decision.level == AuditLevel::None {
             return None;
