@@ -49,6 +49,17 @@ impl<'a> SchedulingAttempt<'a> {
         })
     }
 
+    /// Whether nothing draws the pod to a few nodes, which a small sample would miss.
+    pub(crate) fn is_plain(&self) -> bool {
+        let spec = &self.pod.spec;
+
+        self.is_local
+            && self.class.incoming.profile.is_plain()
+            && !self.class.preferences.has_neighbors()
+            && spec.affinity.node_affinity.preferred.is_empty()
+            && spec.topology_spread_constraints.is_empty()
+    }
+
     /// Adds a pod to a copy of the state of a node.
     pub(crate) fn with(&mut self, placed: &PlacedPod, node: &Node, state: &mut NodeState) {
         state.put(placed.clone());

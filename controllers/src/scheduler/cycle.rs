@@ -16,6 +16,11 @@ use super::storage::VolumeChoice;
 use super::victims::PreemptionVictims;
 use super::view::{Node, Pod};
 
+/// Number of suitable nodes that are compared for a pod without preferences, however large the cluster is. Such a pod only needs
+/// a node with little load. The best of these is all but certainly among the best tenth of the cluster, so it would also win in
+/// some sample of upstream's size.
+const PLAIN_SAMPLE: usize = 200;
+
 /// The result of a scheduling cycle.
 #[derive(Debug)]
 pub(crate) enum ScheduleResult {
@@ -121,7 +126,8 @@ fn decide(
         return assigned(&attempt, node, state);
     }
 
-    let FilteredNodes { fitting, rejected } = filter_nodes(&mut attempt, advice, tie);
+    let is_plain = advice.is_none() && attempt.is_plain();
+    let FilteredNodes { fitting, rejected } = filter_nodes(&mut attempt, advice, tie, is_plain);
 
     if let Some(why) = attempt.devices.failure.take() {
         return ScheduleResult::Failed(format!("running \"DynamicResources\" filter plugin: {why}"));
@@ -160,7 +166,9 @@ pub(crate) fn survey(
         return CandidateNodes::default();
     };
 
-    let FilteredNodes { fitting, rejected } = filter_nodes(&mut attempt, None, tie);
+    // Extenders may prefer any node.
+    let is_plain = false;
+    let FilteredNodes { fitting, rejected } = filter_nodes(&mut attempt, None, tie, is_plain);
 
     let victims = if fitting.is_empty() {
         candidates(&mut attempt, &rejected, tie).unwrap_or_default()
@@ -182,6 +190,7 @@ fn filter_nodes<'a>(
     attempt: &mut SchedulingAttempt<'a>,
     advice: Option<&ExtenderResults>,
     tie: usize,
+    is_plain: bool,
 ) -> FilteredNodes<'a> {
     let snapshot = attempt.snapshot;
     let profile = &attempt.class.incoming.profile;
@@ -216,12 +225,28 @@ fn filter_nodes<'a>(
             None => filtered.fitting.push((node, state)),
         }
 
-        if filtered.fitting.len() == enough {
+        if filtered.fitting.len() == enough || (is_plain && filtered.is_plain_sample()) {
             break;
         }
     }
 
     filtered
+}
+
+impl FilteredNodes<'_> {
+    /// Whether these nodes suffice for a pod without preferences. If suitable nodes are rare, upstream would compare most of them.
+    fn is_plain_sample(&self) -> bool {
+        let is_untainted = |(node, _): &(&Node, _)| {
+            node.spec
+                .taints
+                .iter()
+                .all(|taint| taint.effect != "PreferNoSchedule")
+        };
+
+        self.fitting.len() == PLAIN_SAMPLE
+            && self.rejected.len() <= PLAIN_SAMPLE
+            && self.fitting.iter().any(is_untainted)
+    }
 }
 
 impl ExtenderResults {

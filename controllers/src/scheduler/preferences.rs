@@ -83,9 +83,14 @@ impl AffinityScoreState {
         }
     }
 
+    /// Whether the pod and any other pod prefer or avoid each other.
+    pub(crate) fn has_neighbors(&self) -> bool {
+        !self.points.is_empty()
+    }
+
     /// Higher the more the pod and the pods near a node prefer each other, between 0 and 100. Empty if no pod does.
     pub(crate) fn neighbors(&self, nodes: &[(&Node, &NodeState)]) -> Vec<i64> {
-        if self.points.is_empty() {
+        if !self.has_neighbors() {
             return Vec::new();
         }
 

@@ -116,6 +116,14 @@ impl SchedulerProfile {
         (nodes * percent / 100).max(SAMPLE_MIN)
     }
 
+    /// Whether the profile leaves the size of the sample open, and only spreads the load.
+    pub(crate) fn is_plain(&self) -> bool {
+        self.sample_percent == 0
+            && self.shape == LEAST_USED
+            && self.is_system_spread
+            && self.added_affinity.preferred.is_empty()
+    }
+
     pub(crate) fn ignores(&self, resource: &str) -> bool {
         let Some((domain, _)) = resource.split_once('/') else {
             return false;

@@ -51,8 +51,8 @@ pub(crate) struct SchedulerSnapshot {
     by_rules: PodLabelIndex,
     /// Built for the first pod that has rules.
     by_labels: OnceLock<PodLabelIndex>,
-    /// For each controlling owner, the number of its pods on each node.
-    owned: BTreeMap<String, BTreeMap<String, i64>>,
+    /// For each controlling owner, the number of its pods by the slot of their node.
+    owned: BTreeMap<String, BTreeMap<usize, i64>>,
     /// Node of each nominated pod, by uid.
     nominated: BTreeMap<String, String>,
     /// The selectors of Services.
@@ -187,7 +187,7 @@ impl SchedulerSnapshot {
     /// The nodes with pods of an owner, and the number of these pods.
     pub(crate) fn owned(&self, owner: &str) -> impl Iterator<Item = (&Node, i64)> {
         let counts = self.owned.get(owner).into_iter().flatten();
-        counts.filter_map(|(name, count)| Some((self.node(name)?.0, *count)))
+        counts.filter_map(|(slot, count)| Some((self.slot(*slot)?.0, *count)))
     }
 
     /// The waiting pods that are nominated for a node.
@@ -392,7 +392,7 @@ impl SchedulerSnapshot {
         // The last move is that of its earlier version, or often that of another replica.
         let placed = PlacedPod::new(pod, self.journal.back().map(|moved| &moved.placed));
         let slot = self.slot_for(node);
-        self.count_owned(&placed, node, 1);
+        self.count_owned(&placed, slot, 1);
         self.storage.use_claims(&placed.pod, true);
         self.states[slot].put(placed.clone());
         self.placed.insert(uid, node.to_owned());
@@ -414,14 +414,14 @@ impl SchedulerSnapshot {
             .take(uid)
             .expect("a placed pod is counted on its node");
 
-        self.count_owned(&placed, &node, -1);
+        self.count_owned(&placed, slot, -1);
         self.storage.use_claims(&placed.pod, false);
         self.record(placed, slot, -1);
         self.drop_if_empty(&node);
         Some(node)
     }
 
-    fn count_owned(&mut self, placed: &PlacedPod, node: &str, by: i64) {
+    fn count_owned(&mut self, placed: &PlacedPod, slot: usize, by: i64) {
         let metadata = &placed.pod.metadata;
 
         let Some(owner) = metadata.controller().filter(|_| !metadata.deleting()) else {
@@ -429,11 +429,11 @@ impl SchedulerSnapshot {
         };
 
         let nodes = self.owned.entry(owner.uid.clone()).or_default();
-        let count = nodes.entry(node.to_owned()).or_default();
+        let count = nodes.entry(slot).or_default();
         *count += by;
 
         if *count == 0 {
-            nodes.remove(node);
+            nodes.remove(&slot);
         }
 
         if nodes.is_empty() {
