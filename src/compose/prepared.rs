@@ -326,6 +326,7 @@ fn first_settings(config: &ServerConfig, store: &Store) -> Option<json_tree::Val
         data = json_tree::json!({});
     }
 
+    data[access::tokens::ECDSA_SETTING] = "true".into();
     data["ingress-annotations"] = "apply".into();
     data["k3s-classes"] = "on-demand".into();
     data[api_objects::datasets::SETTING.0] = "true".into();

@@ -52,11 +52,12 @@ async fn two_versions_form_one_cluster() {
 const LEVEL: u64 = 6;
 
 /// Settings with the feature level that they need.
-const LEVELED_SETTINGS: [(&str, u64); 4] = [
+const LEVELED_SETTINGS: [(&str, u64); 5] = [
     ("preview=1.37", 5),
     ("feature-gates=HPAScaleToZero=true", 5),
     ("feature-gates=SidecarContainers=true", 6),
     ("feature-gates=HPAGeneration=true", 6),
+    ("ecdsa-tokens=true", 6),
 ];
 
 fn can_rotate(program: &Path) -> Result<bool> {

@@ -5,6 +5,9 @@ use super::{NONE, assert_says, server};
 use access::UserInfo;
 use access::tokens::{DEFAULT_ISSUER, ServiceAccountSigner};
 use apiserver::{ApiServer, ApiServerConfig, EmbeddingProgram, LoopbackClient};
+use aws_lc_rs::signature::{ECDSA_P256_SHA256_FIXED, UnparsedPublicKey};
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use futures::future::BoxFuture;
 use json_tree::{Value, json};
 use raft_store::{Env, Store, StoreOptions};
@@ -120,6 +123,124 @@ async fn tokens_of_an_earlier_issuer_are_valid_while_it_is_listed() {
     let last = issue().await;
     assert_eq!(last["spec"]["audiences"], json!(["api"]));
     assert_eq!((is_valid(&new).await, is_valid(&last).await), (false, true));
+}
+
+#[tokio::test]
+async fn only_the_tokens_of_pods_for_the_default_issuer_are_signed_with_ecdsa() {
+    let store = Store::open(StoreOptions::in_memory(), Env::system())
+        .await
+        .unwrap();
+    let api = ApiServer::new(
+        ApiServerConfig::new(ServiceAccountSigner::generate()),
+        store.clone(),
+    );
+    api.bootstrap().await;
+    let admin = api.local(UserInfo::authenticated("admin", &["system:masters"]), "test");
+
+    let spec = json!({"serviceAccountName": "a", "containers": [{"name": "c", "image": "i"}]});
+    let pod = json!({"metadata": {"name": "p"}, "spec": spec});
+    must(&admin, 201, "POST", ACCOUNTS, &json!({"metadata": {"name": "a"}})).await;
+    must(&admin, 201, "POST", "/api/v1/namespaces/default/pods", &pod).await;
+
+    let issue = async |spec: Value| {
+        let issued = must(
+            &admin,
+            201,
+            "POST",
+            &format!("{ACCOUNTS}/a/token"),
+            &json!({"spec": spec}),
+        )
+        .await;
+        issued["status"]["token"].as_str().unwrap().to_owned()
+    };
+
+    let pod = json!({"apiVersion": "v1", "kind": "Pod", "name": "p"});
+    let of_pod =
+        async |audiences: &[&str]| issue(json!({"boundObjectRef": pod, "audiences": audiences})).await;
+    let keys = async || must(&admin, 200, "GET", "/openid/v1/jwks", NONE).await;
+    let rsa_keys = keys().await;
+
+    let why = api
+        .change_settings(&json!({"ecdsa-tokens": "true"}))
+        .await
+        .unwrap_err();
+    assert!(why.contains("first run `kontiki upgrade commit`"), "{why}");
+    store.raise_feature_level().await.unwrap();
+    assert_eq!(
+        algorithm(&of_pod(&[]).await),
+        "RS256",
+        "a commit changes no token"
+    );
+
+    set(&api, "ecdsa-tokens", "true").await;
+    let token = of_pod(&[]).await;
+    assert_eq!(algorithm(&token), "ES256");
+    assert_eq!(algorithm(&of_pod(&["vault"]).await), "RS256");
+    assert_eq!(algorithm(&of_pod(&[DEFAULT_ISSUER, "vault"]).await), "RS256");
+    assert_eq!(algorithm(&issue(json!({})).await), "RS256");
+
+    let document = must(&admin, 200, "GET", "/.well-known/openid-configuration", NONE).await;
+    assert_eq!(
+        document["id_token_signing_alg_values_supported"],
+        json!(["ES256", "RS256"])
+    );
+    let both = keys().await;
+    assert_eq!(both["keys"][0], rsa_keys["keys"][0]);
+    assert_signed_by(&token, &both["keys"][1]);
+
+    set(
+        &api,
+        "service-account-issuer",
+        &format!("https://id.example,{DEFAULT_ISSUER}"),
+    )
+    .await;
+    assert_eq!(algorithm(&of_pod(&[DEFAULT_ISSUER]).await), "RS256");
+    assert_eq!(keys().await, rsa_keys);
+
+    set(&api, "ecdsa-tokens", "false").await;
+    let review = json!({"spec": {"token": token}});
+    let review = must(
+        &admin,
+        201,
+        "POST",
+        "/apis/authentication.k8s.io/v1/tokenreviews",
+        &review,
+    )
+    .await;
+    assert_eq!(
+        review["status"]["authenticated"], true,
+        "running pods keep their tokens"
+    );
+}
+
+fn header(token: &str) -> Value {
+    let (header, _) = token.split_once('.').expect("a token");
+    serde_json::from_slice(&decoded(header)).expect("JSON")
+}
+
+fn decoded(text: &str) -> Vec<u8> {
+    URL_SAFE_NO_PAD.decode(text).expect("base64url")
+}
+
+fn algorithm(token: &str) -> Value {
+    header(token)["alg"].clone()
+}
+
+/// Verifies a token as another system does, with nothing but the published key.
+fn assert_signed_by(token: &str, key: &Value) {
+    let coordinate = |name: &str| decoded(key[name].as_str().expect("a coordinate"));
+    let point = [vec![4], coordinate("x"), coordinate("y")].concat();
+    let (signed, signature) = token.rsplit_once('.').expect("a token");
+
+    assert_eq!(header(token)["kid"], key["kid"]);
+    assert_eq!(
+        [&key["kty"], &key["crv"], &key["alg"]],
+        [&json!("EC"), &json!("P-256"), &json!("ES256")]
+    );
+
+    UnparsedPublicKey::new(&ECDSA_P256_SHA256_FIXED, point)
+        .verify(signed.as_bytes(), &decoded(signature))
+        .expect("a valid signature");
 }
 
 #[tokio::test]

@@ -15,10 +15,9 @@ use std::path::Path;
 use std::sync::Arc;
 
 use access::pki::{KeyGeneration, KeyLineage, SigningLineages};
+use access::tokens::{ECDSA_SETTING, TokenAlgorithm, TokenSigningKey};
 use api_objects::tree::{at, entries_at, str_at};
 use apiserver::transfer::StorageConverter;
-use aws_lc_rs::encoding::{AsDer as _, PublicKeyX509Der};
-use aws_lc_rs::signature::{KeyPair as _, RsaKeyPair};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use command::failure::{Failure, FailureCode, FailureContext};
@@ -28,8 +27,6 @@ use kontiki_cluster::config::cluster::ClusterSettings;
 use kontiki_cluster::data_dir;
 use kontiki_cluster::keys::file::KeyFile;
 use raft_store::{Entry, Key, StoppedMember, View};
-use rustls::pki_types::PrivatePkcs8KeyDer;
-use rustls::pki_types::pem::PemObject as _;
 use serde::Serialize;
 
 use crate::etcd::client::EmptyEtcd;
@@ -145,6 +142,7 @@ pub async fn to_etcd(
 
         write_keys(
             server,
+            member.view(),
             front_proxy(member.view(), &converter)?,
             &unfinished.join("pki"),
             &mut report,
@@ -302,6 +300,7 @@ fn front_proxy(view: &View, converter: &StorageConverter) -> Result<Option<[Stri
 /// Writes the files under the names of kubeadm.
 fn write_keys(
     server: &Path,
+    view: &View,
     front_proxy: Option<[String; 2]>,
     to: &Path,
     report: &mut ExportReport,
@@ -329,18 +328,13 @@ fn write_keys(
         }
     };
 
-    let public: Option<String> = tokens
-        .trusted()
-        .map(|generation| public_key(&generation.key))
-        .collect();
-
     let mut files = vec![
         ("ca.crt", cluster.signing.certificate.clone()),
         ("ca.key", cluster.signing.key.clone()),
         ("sa.key", tokens.signing.key.clone()),
         (
             "sa.pub",
-            public
+            public_keys(&tokens, view)
                 .ok_or("it is not an RSA key")
                 .step("cannot read the key that signs tokens")?,
         ),
@@ -363,30 +357,23 @@ fn write_keys(
         .try_for_each(|(name, text)| write_private(&to.join(name), &text))
 }
 
-fn public_key(private: &str) -> Option<String> {
-    let private = access::tokens::TokenSigningKey::from_pem(private.as_bytes())?
-        .to_pem()
-        .ok()?;
+/// The content of sa.pub. Running pods may have tokens of the ECDSA keys.
+fn public_keys(tokens: &KeyLineage, view: &View) -> Option<String> {
+    let settings = apiserver::stored::own_config_map(view, apiserver::SETTINGS_NAME);
+    let has_ecdsa =
+        settings.is_some_and(|(map, _)| map["data"][ECDSA_SETTING].as_str().map(str::trim) == Some("true"));
+    let mut text = String::new();
 
-    let pair = RsaKeyPair::from_pkcs8(
-        PrivatePkcs8KeyDer::from_pem_slice(private.as_bytes())
-            .ok()?
-            .secret_pkcs8_der(),
-    )
-    .ok()?;
+    for generation in tokens.trusted() {
+        let key = TokenSigningKey::from_pem(generation.key.as_bytes())?;
+        text += &key.public_pem(TokenAlgorithm::Rs256).ok()?;
 
-    let public: PublicKeyX509Der<'_> = pair.public_key().as_der().ok()?;
+        if has_ecdsa {
+            text += &key.public_pem(TokenAlgorithm::Es256).ok()?;
+        }
+    }
 
-    // A line has 64 characters.
-    let lines: String = public
-        .as_ref()
-        .chunks(48)
-        .map(|chunk| STANDARD.encode(chunk) + "\n")
-        .collect();
-
-    Some(format!(
-        "-----BEGIN PUBLIC KEY-----\n{lines}-----END PUBLIC KEY-----\n"
-    ))
+    Some(text)
 }
 
 fn note_settings(server: &Path, view: &View, report: &mut ExportReport) -> Result<(), Failure> {

@@ -18,7 +18,7 @@ bundles() {
 }
 # bearer TOKEN: prints the status of a request of a client that has only ever known the first authority.
 bearer() { curl -sS --noproxy '*' -o /dev/null -w '%{http_code}' --cacert first/ca.crt -H "Authorization: Bearer $1" "$server/api"; }
-published() { kubectl get --raw /openid/v1/jwks | grep -o '"kid"' | wc -l; }
+published() { kubectl get --raw /openid/v1/jwks | grep -o '"kty":"RSA"' | wc -l; }
 # joins TOKEN: prints the status with which a server answers a server that asks for the keys.
 joins() { curl -sS --noproxy '*' -o /dev/null -w '%{http_code}' --cacert first/ca.crt -X POST -H "Authorization: Bearer $1" "$server/kontiki/v1/join"; }
 

@@ -373,7 +373,7 @@ async fn files_are_imported_and_an_export_has_the_same_objects() -> Result<()> {
     // What an interrupted import has left.
     site.run("mkdir -p a/server.importing/raft")?;
     site.run("kontiki import state.db --pki k3s --encryption-config right.yaml --set encrypt-resources=carts.example.com --data-dir a")?;
-    site.run("kontiki import snapshot.db --pki kubeadm --encryption-config right.yaml --data-dir b")?;
+    site.run("kontiki import snapshot.db --pki kubeadm --encryption-config right.yaml --set ecdsa-tokens=true --data-dir b")?;
     assert_eq!(site.run("sha256sum s*.db*")?, before, "the sources are only read");
 
     assert_eq!(
@@ -397,7 +397,8 @@ async fn files_are_imported_and_an_export_has_the_same_objects() -> Result<()> {
 
     site.run("kontiki export etcd out --data-dir b --encryption-config wrong.yaml")?;
     site.refuses("grep -q swordfish out/snapshot.db", 1, "")?;
-    site.run("openssl pkey -in kubeadm/sa.key -pubout | cmp - out/pki/sa.pub")?;
+    site.run("head -n 9 out/pki/sa.pub >rsa.pub && openssl pkey -in kubeadm/sa.key -pubout | cmp - rsa.pub")?;
+    site.run("tail -n +10 out/pki/sa.pub | openssl pkey -pubin -text | grep P-256")?;
     site.run("kontiki import out/snapshot.db --pki out/pki --encryption-config wrong.yaml --data-dir c")?;
     let _server = site.serve("c").await?;
     check_shop(&site, &writes, ("kubeadm", "ca.crt")).await

@@ -7,6 +7,7 @@
 
 mod authority;
 mod dates;
+mod ecdsa_token_key;
 mod handshake;
 mod join;
 mod kubeconfig;

@@ -60,6 +60,14 @@ pub struct TokenClaims {
 }
 
 impl TokenClaims {
+    /// Returns whether this is the token of a pod for the API server alone. Another issuer or audience than the default shows
+    /// that another system verifies the token, which may accept only RSA.
+    pub fn is_internal(&self) -> bool {
+        matches!(self.bound, BoundTo::Pod { .. })
+            && self.issuer == super::DEFAULT_ISSUER
+            && self.audiences == [super::DEFAULT_ISSUER]
+    }
+
     /// Returns the subject, `system:serviceaccount:NAMESPACE:NAME`.
     pub fn subject(&self) -> String {
         service_account_username(&self.namespace, &self.account.name)

@@ -1,10 +1,12 @@
 //! The documents with which others verify the tokens of this cluster: the OpenID discovery document and the key set.
 
+use std::sync::Arc;
+
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde::Serialize;
 
-use super::TokenSigningKey;
+use super::{TokenAlgorithm, TokenSigningKey};
 
 /// The path of the key set.
 pub const JWKS_PATH: &str = "/openid/v1/jwks";
@@ -19,7 +21,7 @@ struct OpenIdMetadata<'a> {
     jwks_uri: &'a str,
     response_types_supported: [&'static str; 1],
     subject_types_supported: [&'static str; 1],
-    id_token_signing_alg_values_supported: [&'static str; 1],
+    id_token_signing_alg_values_supported: Vec<&'static str>,
 }
 
 #[derive(Serialize)]
@@ -34,45 +36,71 @@ struct PublishedKey {
     kty: &'static str,
     kid: String,
     alg: &'static str,
-    n: String,
-    e: String,
+    #[serde(flatten)]
+    numbers: PublicNumbers,
+}
+
+#[derive(Serialize)]
+#[serde(untagged)]
+enum PublicNumbers {
+    Rsa { n: String, e: String },
+    Ecdsa { crv: &'static str, x: String, y: String },
 }
 
 /// Returns the discovery document. `host` is the address of the server with its port.
-pub fn configuration(issuer: &str, host: &str) -> Vec<u8> {
-    configuration_with_keys(issuer, &format!("https://{host}{JWKS_PATH}"))
+pub fn configuration(issuer: &str, host: &str, algorithms: &[TokenAlgorithm]) -> Vec<u8> {
+    configuration_with_keys(issuer, &format!("https://{host}{JWKS_PATH}"), algorithms)
 }
 
 /// Returns the discovery document for a key set that is published at a URL.
-pub fn configuration_with_keys(issuer: &str, jwks_uri: &str) -> Vec<u8> {
+pub fn configuration_with_keys(issuer: &str, jwks_uri: &str, algorithms: &[TokenAlgorithm]) -> Vec<u8> {
+    let mut names: Vec<&str> = algorithms.iter().map(|algorithm| algorithm.name()).collect();
+    names.sort_unstable();
+
     let document = OpenIdMetadata {
         issuer,
         jwks_uri,
         response_types_supported: ["id_token"],
         subject_types_supported: ["public"],
-        id_token_signing_alg_values_supported: ["RS256"],
+        id_token_signing_alg_values_supported: names,
     };
 
     serde_json::to_vec(&document).expect("plain strings")
 }
 
-/// Returns the key set.
-pub fn jwks<'a>(keys: impl IntoIterator<Item = &'a TokenSigningKey>) -> Vec<u8> {
-    serde_json::to_vec(&PublishedKeySet {
-        keys: keys.into_iter().map(web_key).collect(),
-    })
-    .expect("plain strings")
+/// Returns the key set, in the order of the algorithms.
+pub fn jwks(trusted: &[Arc<TokenSigningKey>], algorithms: &[TokenAlgorithm]) -> Vec<u8> {
+    let keys = algorithms
+        .iter()
+        .flat_map(|algorithm| trusted.iter().map(|key| web_key(key, *algorithm)))
+        .collect();
+
+    serde_json::to_vec(&PublishedKeySet { keys }).expect("plain strings")
 }
 
-fn web_key(key: &TokenSigningKey) -> PublishedKey {
-    let (modulus, exponent) = key.public();
+fn web_key(key: &TokenSigningKey, algorithm: TokenAlgorithm) -> PublishedKey {
+    let (kty, numbers) = match algorithm {
+        TokenAlgorithm::Rs256 => {
+            let (modulus, exponent) = key.public();
+            let n = URL_SAFE_NO_PAD.encode(modulus);
+            let e = URL_SAFE_NO_PAD.encode(exponent);
+
+            ("RSA", PublicNumbers::Rsa { n, e })
+        }
+        TokenAlgorithm::Es256 => {
+            let (x, y) = key.coordinates();
+            let x = URL_SAFE_NO_PAD.encode(x);
+            let y = URL_SAFE_NO_PAD.encode(y);
+
+            ("EC", PublicNumbers::Ecdsa { crv: "P-256", x, y })
+        }
+    };
 
     PublishedKey {
         usage: "sig",
-        kty: "RSA",
-        kid: key.id().to_owned(),
-        alg: "RS256",
-        n: URL_SAFE_NO_PAD.encode(modulus),
-        e: URL_SAFE_NO_PAD.encode(exponent),
+        kty,
+        kid: key.id_for(algorithm).to_owned(),
+        alg: algorithm.name(),
+        numbers,
     }
 }

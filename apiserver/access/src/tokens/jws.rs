@@ -4,6 +4,8 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde::Deserialize;
 
+use crate::pki::token_key::TokenAlgorithm;
+
 /// The decoded parts of a token. Nothing has been verified.
 pub(crate) struct CompactJws<'a> {
     /// The bytes that were signed.
@@ -44,8 +46,9 @@ impl CompactJws<'_> {
 }
 
 /// Returns `HEADER.PAYLOAD`, which has to be signed.
-pub(super) fn signing_input(key_id: &str, payload: &[u8]) -> String {
-    let header = format!("{{\"alg\":\"RS256\",\"kid\":{}}}", json_tree::Value::from(key_id));
+pub(super) fn signing_input(algorithm: TokenAlgorithm, key_id: &str, payload: &[u8]) -> String {
+    let key_id = json_tree::Value::from(key_id);
+    let header = format!(r#"{{"alg":"{}","kid":{key_id}}}"#, algorithm.name());
 
     format!(
         "{}.{}",

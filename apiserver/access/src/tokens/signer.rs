@@ -11,7 +11,7 @@ use super::jws;
 use super::legacy::SecretClaims;
 use crate::credential_uses::CredentialUses;
 use crate::pki::KeyLineage;
-use crate::pki::token_key::{SignerError, TokenSigningKey};
+use crate::pki::token_key::{SignerError, TokenAlgorithm, TokenSigningKey};
 use crate::private_file;
 
 impl TokenSigningKey {
@@ -20,19 +20,24 @@ impl TokenSigningKey {
         jws::CompactJws::parse(token).map(|token| token.header.kid)
     }
 
-    /// Signs a token with these claims.
+    /// Signs a token with RS256.
     pub fn sign(&self, claims: &TokenClaims) -> String {
-        self.sign_payload(&claims.payload())
+        self.sign_with(TokenAlgorithm::Rs256, claims)
+    }
+
+    /// Signs a token with this algorithm.
+    pub fn sign_with(&self, algorithm: TokenAlgorithm, claims: &TokenClaims) -> String {
+        self.sign_payload(algorithm, &claims.payload())
     }
 
     /// Signs a token that is stored in a Secret.
     pub fn sign_legacy(&self, claims: &SecretClaims) -> String {
-        self.sign_payload(&claims.payload())
+        self.sign_payload(TokenAlgorithm::Rs256, &claims.payload())
     }
 
-    fn sign_payload(&self, payload: &[u8]) -> String {
-        let input = jws::signing_input(self.id(), payload);
-        let signature = self.signature(input.as_bytes());
+    fn sign_payload(&self, algorithm: TokenAlgorithm, payload: &[u8]) -> String {
+        let input = jws::signing_input(algorithm, self.id_for(algorithm), payload);
+        let signature = self.signature(algorithm, input.as_bytes());
         jws::join(input, &signature)
     }
 }
@@ -160,7 +165,7 @@ impl ServiceAccountSigner {
         }
     }
 
-    /// Returns whether a token names a key that a rotation has retired.
+    /// Returns whether a token in a Secret names a key that a rotation has retired.
     pub fn is_retired(&self, token: &str) -> bool {
         let rotated = self.rotated();
 

@@ -389,7 +389,9 @@ async fn a_key_is_generated_in_the_background_and_stored() {
 
 #[test]
 fn the_discovery_documents_have_the_format_of_upstream() {
-    let text = String::from_utf8(discovery::configuration(DEFAULT_ISSUER, "192.0.2.1:6443")).expect("text");
+    let rsa = [TokenAlgorithm::Rs256];
+    let text =
+        String::from_utf8(discovery::configuration(DEFAULT_ISSUER, "192.0.2.1:6443", &rsa)).expect("text");
 
     assert_eq!(
         text,
@@ -400,11 +402,55 @@ fn the_discovery_documents_have_the_format_of_upstream() {
         ),
     );
 
-    let keys: Value = serde_json::from_slice(&discovery::jwks([key()])).expect("JSON");
+    let keys: Value = serde_json::from_slice(&discovery::jwks(&signer().trusted(), &rsa)).expect("JSON");
+    assert_eq!(keys["keys"].as_array().map(Vec::len), Some(1));
     let web_key = &keys["keys"][0];
     assert_eq!(web_key["e"], "AQAB");
     assert_eq!(web_key["kid"], key().id());
     assert_eq!(web_key["n"].as_str().map(str::len), Some(342));
+}
+
+#[test]
+fn an_ecdsa_token_is_valid_as_long_as_the_rsa_key_is_trusted() {
+    let signer = signer();
+    let verifier = TokenVerifier::new(signer.clone(), DEFAULT_ISSUER, &api());
+    let verify = |token: &str| verifier.verify(token, &[], at(0), &Objects::all()).map(drop);
+
+    let claims = claims(BoundTo::Pod {
+        pod: reference("pod", "p"),
+        node: None,
+    });
+
+    let token = key().sign_with(TokenAlgorithm::Es256, &claims);
+    assert_eq!(verify(&token), Ok(()), "the signer has read the key from PEM");
+
+    let (signed, _) = token.rsplit_once('.').unwrap();
+    let other = key().sign_with(
+        TokenAlgorithm::Es256,
+        &TokenClaims {
+            expires: 0,
+            ..claims.clone()
+        },
+    );
+    let (_, signature) = other.rsplit_once('.').unwrap();
+    assert_eq!(
+        verify(&format!("{signed}.{signature}")),
+        Err(TokenVerifyError::Signature)
+    );
+
+    let mut lineage = crate::pki::KeyLineage::new(key().generation().unwrap());
+    lineage.introduce(TokenSigningKey::generate().unwrap().generation().unwrap());
+    lineage.switch();
+    assert!(signer.follow(&lineage));
+    let new = signer.key().unwrap().sign_with(TokenAlgorithm::Es256, &claims);
+    assert_eq!((verify(&token), verify(&new)), (Ok(()), Ok(())));
+
+    lineage.finish();
+    assert!(signer.follow(&lineage));
+    assert_eq!(
+        (verify(&token), verify(&new)),
+        (Err(TokenVerifyError::NoKey), Ok(()))
+    );
 }
 
 struct Store;

@@ -9,6 +9,7 @@ use super::legacy::{self, LegacyTokenSecret, SecretClaims, SecretObjects};
 use super::signer::ServiceAccountSigner;
 use crate::Tree;
 use crate::credential_uses::CredentialUse;
+use crate::pki::token_key::TokenAlgorithm;
 use crate::user::split_service_account;
 
 /// Allowed difference between clocks. A token also remains valid for this long after its object was marked for
@@ -254,18 +255,18 @@ impl TokenVerifier {
         let token = CompactJws::parse(token).ok_or(TokenVerifyError::NotOurs)?;
         let issuer = claims::peek_issuer(&token.payload).unwrap_or_default();
         let is_legacy = issuer == legacy::ISSUER;
+        let algorithm = TokenAlgorithm::from_name(&token.header.alg).ok_or(TokenVerifyError::NotOurs)?;
 
-        if (!self.issuers.contains(&issuer) && !is_legacy)
-            || token.header.alg != "RS256"
-            || !token.header.crit.is_empty()
-        {
+        if (!self.issuers.contains(&issuer) && !is_legacy) || !token.header.crit.is_empty() {
             return Err(TokenVerifyError::NotOurs);
         }
 
         let mut keys = self.signer.trusted();
         let is_rotating = keys.len() > 1;
-        keys.retain(|key| token.header.kid.is_empty() || key.id() == token.header.kid);
-        let key = keys.iter().find(|key| key.verify(token.signed, &token.signature));
+        keys.retain(|key| token.header.kid.is_empty() || key.id_for(algorithm) == token.header.kid);
+        let key = keys
+            .iter()
+            .find(|key| key.verify(algorithm, token.signed, &token.signature));
 
         let key = key.ok_or(if keys.is_empty() {
             TokenVerifyError::NoKey

@@ -3,6 +3,7 @@
 use super::{AdmissionOperation, PluginRequest};
 use crate::resources::settings::{LiveSettings, NAME, OF_ACCESS, TokenSettings, receivers};
 use crate::resources::status::{ApiError, ApiResult};
+use access::tokens::ECDSA_SETTING;
 use api_objects::{datasets, images, volume_backups};
 use kinds::gates::GateAge;
 use kinds::{field, tree};
@@ -82,12 +83,17 @@ fn conflicts(
     }
 
     // The previous version refuses all changes of the settings while a name is there that it does not know, whatever its value.
-    if lacks(Feature::Datasets) {
-        let is_new = |name: &&str| {
-            let value = object["data"].get(*name);
-            value.is_some() && value != old.and_then(|old| old["data"].get(*name))
-        };
+    let is_new = |name: &&str| {
+        let value = object["data"].get(*name);
+        value.is_some() && value != old.and_then(|old| old["data"].get(*name))
+    };
 
+    // Also for a single server: after a rollback, it would refuse the tokens of all pods.
+    if !server.store.has(Feature::LaterSettings) && is_new(&ECDSA_SETTING) {
+        refuse(ECDSA_SETTING, UNCOMMITTED.to_owned());
+    }
+
+    if lacks(Feature::Datasets) {
         let names = [
             datasets::SETTING.0,
             volume_backups::SETTING.0,

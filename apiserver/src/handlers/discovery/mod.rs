@@ -425,10 +425,11 @@ async fn configuration(Extension(context): Extension<RequestContext>) -> ApiResp
         .unwrap_or("kubernetes.default.svc");
 
     let settings = context.server.settings.load_full();
+    let algorithms = settings.tokens.algorithms(&context.server.store);
 
     let document = match settings.tokens.jwks_uri.as_str() {
-        "" => keys::configuration(settings.tokens.issuer(), host),
-        url => keys::configuration_with_keys(settings.tokens.issuer(), url),
+        "" => keys::configuration(settings.tokens.issuer(), host, algorithms),
+        url => keys::configuration_with_keys(settings.tokens.issuer(), url, algorithms),
     };
 
     cached(reply::bytes(200, "application/json", document))
@@ -445,12 +446,14 @@ async fn jwks(Extension(context): Extension<RequestContext>) -> PageResult {
 
     context.signing_key().await?;
     let trusted = context.server.config.signer.trusted();
+    let algorithms = context
+        .server
+        .settings
+        .load()
+        .tokens
+        .algorithms(&context.server.store);
 
-    Ok(cached(reply::bytes(
-        200,
-        MEDIA,
-        keys::jwks(trusted.iter().map(|key| &**key)),
-    )))
+    Ok(cached(reply::bytes(200, MEDIA, keys::jwks(&trusted, algorithms))))
 }
 
 fn cached(mut reply: ApiResponse) -> ApiResponse {

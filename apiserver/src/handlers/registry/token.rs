@@ -101,7 +101,8 @@ pub(super) async fn create(
     let token = if options.dry_run {
         String::new()
     } else {
-        key.sign(&grant.claims)
+        let algorithm = tokens.algorithm_for(&context.server.store, &grant.claims);
+        key.sign_with(algorithm, &grant.claims)
     };
 
     wanted["status"] = json!({"token": token, "expirationTimestamp": grant.expiration.to_string()});

@@ -12,6 +12,7 @@ pub(crate) use tokens::TokenSettings;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use access::tokens::ECDSA_SETTING;
 use api_objects::{datasets, directories, images, volume_backups};
 use jiff::{Span, SpanRelativeTo};
 use kinds::core::pod::admission::TolerationSeconds;
@@ -24,12 +25,13 @@ use schema::Tree;
 pub const NAME: &str = "kontiki-settings";
 
 /// Each setting with its default.
-pub const DEFAULTS: [(&str, &str); 31] = [
+pub const DEFAULTS: [(&str, &str); 32] = [
     ("acme", ""),
     ("api-audiences", ""),
     ("bind-node-names", "false"),
     ("copy-of", ""),
     directories::SETTING,
+    (ECDSA_SETTING, "false"),
     ("encrypt-resources", ""),
     ("extend-token-expiration", "true"),
     ("feature-gates", ""),
@@ -164,6 +166,7 @@ impl LiveSettings {
             "deleted-volumes-age" => {
                 directories::age(value).ok_or("must be 0, or a time such as 12h or 7d")?;
             }
+            ECDSA_SETTING => self.tokens.allows_ecdsa = value.parse().map_err(|_| "must be true or false")?,
             "encrypt-resources" => self.encrypted = resources(value)?,
             "extend-token-expiration" => {
                 self.extends_tokens = value.parse().map_err(|_| "must be true or false")?

@@ -1,6 +1,8 @@
-//! The issuers and audiences of the tokens of service accounts.
+//! The issuers, audiences and algorithms of the tokens of service accounts.
 
-use access::tokens::{DEFAULT_ISSUER, legacy};
+use access::tokens::{DEFAULT_ISSUER, TokenAlgorithm, TokenClaims, legacy};
+use mvcc::Feature;
+use raft_store::Store;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct TokenSettings {
@@ -9,6 +11,7 @@ pub(crate) struct TokenSettings {
     audiences: Vec<String>,
     /// The URL of the keys in the discovery document; empty for that of the server which is asked.
     pub(crate) jwks_uri: String,
+    pub(super) allows_ecdsa: bool,
 }
 
 impl Default for TokenSettings {
@@ -17,6 +20,7 @@ impl Default for TokenSettings {
             issuers: vec![DEFAULT_ISSUER.to_owned()],
             audiences: Vec::new(),
             jwks_uri: String::new(),
+            allows_ecdsa: false,
         }
     }
 }
@@ -33,6 +37,25 @@ impl TokenSettings {
             &self.issuers
         } else {
             &self.audiences
+        }
+    }
+
+    /// The algorithms of new tokens, which the discovery documents list.
+    pub(crate) fn algorithms(&self, store: &Store) -> &'static [TokenAlgorithm] {
+        // An import or a restore can bring the setting into a cluster whose other servers do not verify ES256.
+        if self.allows_ecdsa && self.issuer() == DEFAULT_ISSUER && store.has(Feature::LaterSettings) {
+            &[TokenAlgorithm::Rs256, TokenAlgorithm::Es256]
+        } else {
+            &[TokenAlgorithm::Rs256]
+        }
+    }
+
+    /// The algorithm of a new token.
+    pub(crate) fn algorithm_for(&self, store: &Store, claims: &TokenClaims) -> TokenAlgorithm {
+        if claims.is_internal() && self.algorithms(store).contains(&TokenAlgorithm::Es256) {
+            TokenAlgorithm::Es256
+        } else {
+            TokenAlgorithm::Rs256
         }
     }
 
