@@ -114,6 +114,11 @@ impl<'a> ReplicaSetDraft<'a> {
             .is_none_or(|set| set.status.observed_generation >= set.metadata.generation)
     }
 
+    /// Whether this plan scales the set, or its controller has not reported the last change yet.
+    fn is_scaling(&self) -> bool {
+        !self.is_status_current() || self.original.is_none_or(|set| set.spec.replicas != self.replicas)
+    }
+
     fn uid(&self) -> &str {
         self.original.map_or("", |set| &set.metadata.uid)
     }
@@ -679,6 +684,7 @@ impl<'a> RolloutDraft<'a> {
     }
 
     fn finish(self, status: DeploymentStatus) -> DeploymentPlan {
+        let is_scaling = self.all().any(ReplicaSetDraft::is_scaling);
         let mut actions = Vec::new();
 
         for set in self.new.iter().chain(&self.old) {
@@ -693,7 +699,22 @@ impl<'a> RolloutDraft<'a> {
 
         actions.extend(self.deletions);
 
-        let wake_at = status::wake_at(self.view.deployment, &status);
+        let deployment = self.view.deployment;
+
+        // The controller of the sets is about to report other numbers, which would replace this status at once.
+        if is_scaling
+            && status != deployment.status
+            && let Some(until) = status::may_wait_until(deployment, &status, self.view.now)
+        {
+            return DeploymentPlan {
+                actions,
+                status: deployment.status.clone(),
+                revision: self.revision,
+                wake_at: Some(until),
+            };
+        }
+
+        let wake_at = status::wake_at(deployment, &status);
 
         DeploymentPlan {
             actions,

@@ -479,6 +479,53 @@ fn the_status_has_the_failures_and_terminating_pods_of_the_sets() {
     assert_eq!(summary(&sets), (false, Some(3)));
 }
 
+#[test]
+fn a_step_is_reported_with_the_answer_of_the_sets_or_after_five_seconds() {
+    let mut tree = deployment(4, 1, 0, "z");
+
+    let mut sets = [
+        set_of("a replicas=4 available=4", 0, 4, 1),
+        set_of("z replicas=1 available=0", 1, 4, 1),
+    ];
+
+    tree["status"] = json!(planned(&tree, &sets, 100).status);
+    let ready = |tree: &Value, sets: &[Value], second| planned(tree, sets, second).status.ready_replicas;
+
+    sets[1] = set_of("z replicas=1 available=1", 1, 4, 1);
+    let step = planned(&tree, &sets, 101);
+    assert_eq!(written(&step)["spec"]["replicas"], 3);
+    assert_eq!(json!(step.status), tree["status"]);
+    assert_eq!(step.wake_at, Timestamp::from_second(105).ok());
+
+    sets[0]["spec"]["replicas"] = 3.into();
+    sets[0]["metadata"]["generation"] = 2.into();
+    sets[1]["spec"]["replicas"] = 2.into();
+    assert_eq!(
+        [99, 104, 105].map(|second| ready(&tree, &sets, second)),
+        [5, 4, 5]
+    );
+
+    let mut changed = tree.clone();
+    changed["metadata"]["generation"] = 2.into();
+    assert_eq!(ready(&changed, &sets, 101), 5, "a new generation");
+
+    let mut lost = sets.clone();
+    lost[0]["status"] = json!({ "replicas": 4, "observedGeneration": 1 });
+    assert_eq!(
+        ready(&tree, &lost, 101),
+        1,
+        "the deployment is no longer available"
+    );
+
+    sets[0] = set_of("a replicas=3 available=3", 0, 4, 1);
+    sets[1] = set_of("z replicas=2 available=1", 1, 4, 1);
+    assert_eq!(
+        planned(&tree, &sets, 101).status.updated_replicas,
+        2,
+        "the sets have answered"
+    );
+}
+
 /// A simulated cluster with sets, whose pods are ready or not. The set controller and the update of its
 /// status are separate steps, so that the plan gets outdated numbers as in a real cluster.
 struct Cluster {

@@ -10,6 +10,9 @@ const PROGRESSING: &str = "Progressing";
 const NEW_SET_AVAILABLE: &str = "NewReplicaSetAvailable";
 const TIMED_OUT: &str = "ProgressDeadlineExceeded";
 const PAUSED: &str = "DeploymentPaused";
+const SET_UPDATED: &str = "ReplicaSetUpdated";
+/// Age of the last reported step up to which further steps may wait. It bounds the delay if the controller of the sets is behind.
+const POSTPONED_MAX: SignedDuration = SignedDuration::from_secs(5);
 
 pub(super) fn condition<'a>(status: &'a DeploymentStatus, kind: &str) -> Option<&'a WorkloadCondition> {
     status
@@ -231,12 +234,7 @@ pub(super) fn update_progress(
         let text = format!("{what} has successfully progressed.");
         set_condition(status, progressing("True", NEW_SET_AVAILABLE, text, now));
     } else if progressed(before, status) {
-        let mut step = progressing(
-            "True",
-            "ReplicaSetUpdated",
-            format!("{what} is progressing."),
-            now,
-        );
+        let mut step = progressing("True", SET_UPDATED, format!("{what} is progressing."), now);
 
         if let Some(current) = current.filter(|current| current.status == "True") {
             step.last_transition_time = current.last_transition_time;
@@ -280,6 +278,30 @@ pub(super) fn copy_failure(
         }
         None => status.conditions.retain(|condition| condition.r#type != KIND),
     }
+}
+
+/// The time until which a status may wait for the next one. Only a further step of a running rollout may: clients wait for a new
+/// generation, for the end, and for changes of conditions.
+pub(super) fn may_wait_until(
+    deployment: &Deployment,
+    new: &DeploymentStatus,
+    now: Timestamp,
+) -> Option<Timestamp> {
+    let old = &deployment.status;
+
+    let is_kept =
+        |new: &WorkloadCondition| condition(old, &new.r#type).is_some_and(|old| old.status == new.status);
+
+    let is_step = new.observed_generation == old.observed_generation
+        && new.conditions.len() == old.conditions.len()
+        && new.conditions.iter().all(is_kept)
+        && condition(new, PROGRESSING)?.reason == SET_UPDATED
+        && !complete(deployment, old);
+
+    let reported = condition(old, PROGRESSING)?.last_update_time?;
+    let until = reported.checked_add(POSTPONED_MAX).ok()?;
+
+    (is_step && (reported..until).contains(&now)).then_some(until)
 }
 
 /// The time at which the progress deadline expires.
