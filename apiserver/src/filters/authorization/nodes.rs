@@ -80,7 +80,7 @@ impl PodLookup for StoredPods {
         let finders: Vec<_> = printed.iter().map(Finder::new).collect();
         let view = self.store.view();
 
-        let may_pass = |pod: &&Arc<Entry>| {
+        let may_pass = |pod: &Arc<Entry>| {
             self.codec
                 .plain(&pod.object)
                 .is_ok_and(|text| finders.iter().any(|one| one.find(&text).is_some()))
@@ -98,12 +98,24 @@ impl PodLookup for StoredPods {
             tree.inspect_err(failed).is_ok_and(|tree| test(&tree))
         };
 
-        let pods: Vec<_> = view
-            .by_attribute_in(&self.kind.stored_as, filter.namespace, NODE_NAME, node)
-            .collect();
+        let grants = |pod: &Arc<Entry>| may_pass(pod) && passes(pod);
+        let mut pods = view.by_attribute_in(&self.kind.stored_as, filter.namespace, NODE_NAME, node);
+        let mut bytes = 0;
 
-        // A user who creates pods can bind any number of them to one node.
-        let bytes = pods.iter().map(|pod| pod.object.bytes.len()).sum();
-        bodies::pass(bytes, || pods.into_iter().filter(may_pass).any(passes))
+        // The first pod often decides, because the pods of a namespace share their service account.
+        while let Some(pod) = pods.next() {
+            bytes += pod.object.bytes.len();
+
+            // A user who creates pods can bind any number of them to one node.
+            if bytes > bodies::PASS_BYTES_MAX {
+                return bodies::pass(bytes, || grants(pod) || pods.any(grants));
+            }
+
+            if grants(pod) {
+                return true;
+            }
+        }
+
+        false
     }
 }
