@@ -30,9 +30,8 @@ pub(crate) fn start(context: &mut ControllerContext<'_>, pods: &Cache<Pod>, clai
         // The volumes of a pod never change.
         let is_old = |pod: &Pod| change.old.is_some_and(|old| old.metadata.uid == pod.metadata.uid);
 
-        let pod = change
-            .new
-            .filter(|pod| !pod.spec.volumes.is_empty() && !is_old(pod));
+        let needs_claims = |pod: &Pod| pod.spec.volumes.iter().any(|volume| volume.ephemeral.is_some());
+        let pod = change.new.filter(|pod| !is_old(pod) && needs_claims(pod));
 
         if let Some(pod) = pod {
             created.add(pod.metadata.key());
