@@ -21,6 +21,8 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
+      # The build runs a node to order the functions of the program.
+      - run: sh .ci/deps node
       - run: ./x package
       - uses: actions/upload-artifact@v4
         with:
