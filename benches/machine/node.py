@@ -15,7 +15,7 @@ from collections.abc import Generator
 from contextlib import contextmanager
 from pathlib import Path
 
-from api import CORE, Api, Object
+from api import CORE, WAIT_SECONDS_MAX, Api, Object
 from meter import cpu_seconds, machine_cpu_seconds, memory_rows, row, sleeps
 
 COUNT = int(os.environ.get("COUNT", "110"))
@@ -26,7 +26,10 @@ AT_ONCE = 4
 AFTERMATH_SECONDS = 5
 # The longest period of the work for a running pod, in both agents.
 IDLE_SECONDS = 60
+EMPTY_SECONDS = 20
 EXEC_PODS, EXEC_SECONDS = 5, 20
+RUNTIME_ROOT = "/var/lib/containerd" if os.environ["SIDE"] == "upstream" else "/var/lib/kontiki-containerd/root"
+SANDBOXES = Path(RUNTIME_ROOT, "io.containerd.grpc.v1.cri/sandboxes")
 HTTP = {"httpGet": {"port": 8080}, "timeoutSeconds": 5}
 WEB = {
     "command": ["httpd", "-f", "-p", "8080", "-h", "/page"],
@@ -68,15 +71,26 @@ def delete_all() -> list[float]:
     return [api.gone_at[name] - began for name in names]
 
 
+def wait_for_removal() -> float:
+    """Returns the seconds until the runtime had no sandbox. The kubelet removes them once a minute."""
+    began = time.monotonic()
+    while any(SANDBOXES.iterdir()):
+        assert time.monotonic() - began < WAIT_SECONDS_MAX, "sandboxes remain"
+        time.sleep(0.5)
+    return time.monotonic() - began
+
+
+def cpu_times() -> dict[str, float]:
+    whole = machine_cpu_seconds() - cpu_seconds(server) - cpu_seconds(os.getpid())
+    return {"agent": cpu_seconds(agent), "whole node": whole}
+
+
 @contextmanager
 def cpu_rows(name: str, factor: float) -> Generator[None, None, None]:
-    def read() -> list[float]:
-        return [cpu_seconds(agent), machine_cpu_seconds() - cpu_seconds(server) - cpu_seconds(os.getpid())]
-
-    before = read()
+    before = cpu_times()
     yield
-    for part, first, last in zip(("agent", "whole node"), before, read(), strict=True):
-        row(f"{name}: {part}", (last - first) * factor)
+    for part, after in cpu_times().items():
+        row(f"{name}: {part}", (after - before[part]) * factor)
 
 
 def delay_rows(name: str, seconds: list[float]) -> None:
@@ -122,9 +136,21 @@ def full_node() -> None:
     memory_rows("shims", list(map(int, shims.split())))
     restarts = [status["restartCount"] for pod in api.pods.values() for status in pod["status"]["containerStatuses"]]
     assert restarts == [0] * COUNT, restarts
-    with cpu_rows("deletion of a pod, CPU-ms", 1000 / COUNT):
+
+
+def deletion() -> None:
+    """The second pair of rows has the same work on both sides. It leaves out what an empty node uses while it waits."""
+    before = cpu_times()
+    with cpu_rows("deletion until the object is gone, CPU-ms", 1000 / COUNT):
         delays = delete_all()
         time.sleep(AFTERMATH_SECONDS)
+    waited = wait_for_removal()
+    removed = cpu_times()
+    time.sleep(EMPTY_SECONDS)
+    for part, later in cpu_times().items():
+        waiting = (later - removed[part]) * waited / EMPTY_SECONDS
+        used = removed[part] - before[part] - waiting
+        row(f"deletion until the sandbox is gone, CPU-ms: {part}", used * 1000 / COUNT)
     delay_rows("deletion of all pods until gone", delays)
 
 
@@ -135,6 +161,7 @@ def exec_probes() -> None:
     with cpu_rows("exec probe, CPU-ms", 1000 / EXEC_PODS / EXEC_SECONDS):
         time.sleep(EXEC_SECONDS)
     delete_all()
+    wait_for_removal()
 
 
 def job() -> None:
@@ -156,5 +183,6 @@ memory_rows("agent with one pod", [agent])
 count_one_pod()
 delete_all()
 full_node()
+deletion()
 exec_probes()
 job()
