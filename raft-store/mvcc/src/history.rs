@@ -108,17 +108,18 @@ impl RecentHistory {
             oldest: self.compacted,
         })?;
 
-        let start = usize::try_from(start)
-            .ok()
-            .filter(|start| *start < self.changes.len());
+        // A loop over slices is several times faster than the iterator of the vector, and after a restart each watch runs it.
+        let mut skipped = usize::try_from(start).unwrap_or(usize::MAX);
 
-        let later = start.map(|start| self.changes.focus().narrow(start..));
+        let later = self.changes.leaves().map(move |leaf| {
+            let rest = leaf.get(skipped..).unwrap_or_default();
+            skipped = skipped.saturating_sub(leaf.len());
+            rest
+        });
+
         let wanted = InterestBloom::of_interest(interest);
 
-        let marked = later
-            .into_iter()
-            .flatten()
-            .filter(move |(marks, _)| marks.include(wanted));
+        let marked = later.flat_map(move |leaf| leaf.iter().filter(move |(marks, _)| marks.include(wanted)));
 
         Ok(marked
             .map(|(_, change)| change)
