@@ -404,11 +404,21 @@ async fn converse(
             }
         }
 
-        chain::from_network(server.clone(), origin, link.clone(), request.map(Body::new))
-            .map(|reply| values::http_date::dated(reply, Timestamp::now()))
+        chain::from_network(server.clone(), origin, link.clone(), request.map(Body::new)).map(dated)
     };
 
     listener::serve(stream, &connection, LIMITS, &stopping, answer).await;
+}
+
+/// Adds the date. HTTP/2 does not index a sensitive value, so a connection does not keep its last dates, which take 9 kB.
+fn dated<B>(reply: http::Response<B>) -> http::Response<B> {
+    let mut reply = values::http_date::dated(reply, Timestamp::now());
+
+    if let Some(date) = reply.headers_mut().get_mut(http::header::DATE) {
+        date.set_sensitive(true);
+    }
+
+    reply
 }
 
 /// Whether a chain is the one for node agents. The handshake alone also accepts the authorities of front proxies.

@@ -54,7 +54,8 @@ impl WatchServer {
     }
 
     /// Encodes an event. Events for changes are cached and shared with other watches; those of the initial
-    /// state are not, and neither are lean ones, which cost less than the cache.
+    /// state are not, and neither are lean ones, which cost less than the cache, and those for the pods of one node, which
+    /// rarely have a second reader.
     fn frame(
         &self,
         PendingWatchEvent {
@@ -85,7 +86,9 @@ impl WatchServer {
             false => renderer.event(word, ResponseContent::Entry(entry, revision), first),
         };
 
-        if !is_change || self.is_lean {
+        let is_of_one_node = self.selection.options.fields.required("spec.nodeName").is_some();
+
+        if !is_change || self.is_lean || is_of_one_node {
             return make();
         }
 
