@@ -25,6 +25,9 @@ const STREAM_FROM: usize = 1024 * 1024;
 const STREAM_PROTOBUF_FROM: usize = 16 * 1024 * 1024;
 /// Size of the stored objects of a chunk, large enough that the overhead per chunk does not matter.
 const CHUNK_BYTES: usize = 256 * 1024;
+/// The same for the caches of this process. A list gets one chunk for each turn of all tasks, and new pods wait for these lists
+/// while thousands of nodes connect.
+const LEAN_CHUNK_BYTES: usize = 2 * 1024 * 1024;
 /// Size of the smallest chunk before compression. The rows of a Table can be far smaller than their objects.
 const CHUNK_BYTES_MIN: usize = 16 * 1024;
 /// The memory of a compressor.
@@ -143,7 +146,7 @@ impl ChunkedList {
             };
 
             let is_indented = self.accepted.pretty || self.accepted.format == MediaFormat::Yaml;
-            let is_costly = is_indented || bytes > CHUNK_BYTES + PASS_BYTES_MAX;
+            let is_costly = is_indented || bytes > self.chunk_bytes() + PASS_BYTES_MAX;
 
             match context.step(is_costly, || self.chunk(count, bytes)).await {
                 // The items wait for further ones, here or in the compressor.
@@ -165,6 +168,14 @@ impl ChunkedList {
         true
     }
 
+    fn chunk_bytes(&self) -> usize {
+        if self.is_lean {
+            LEAN_CHUNK_BYTES
+        } else {
+            CHUNK_BYTES
+        }
+    }
+
     /// The number and the stored size of the objects of the next chunk.
     fn next_size(&self) -> (usize, usize) {
         let mut count = 0;
@@ -174,7 +185,7 @@ impl ChunkedList {
             count += 1;
             bytes += entry.object.bytes.len();
 
-            if bytes >= CHUNK_BYTES {
+            if bytes >= self.chunk_bytes() {
                 break;
             }
         }
@@ -194,7 +205,7 @@ impl ChunkedList {
         let mut written = 0;
 
         // Defaults and columns can make an item much larger than it is stored.
-        while out.len() < 2 * CHUNK_BYTES
+        while out.len() < 2 * self.chunk_bytes()
             && let Some(entry) = entries.next()
         {
             self.layout.write_item(renderer, entry, &mut out)?;
