@@ -6,6 +6,7 @@
 //! Upstream: `k8s.io/client-go/tools/record`, `k8s.io/client-go/tools/events`.
 
 mod correlate;
+mod digest;
 mod expiry;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -21,6 +22,7 @@ use tokio_util::sync::CancellationToken;
 use values::time;
 
 use self::correlate::EventCorrelator;
+use self::digest::EventDigest;
 pub use self::expiry::EventExpiry;
 use crate::client::{Client, PatchKind};
 use crate::failure;
@@ -48,7 +50,7 @@ static EVENTS: ResourceType = ResourceType::namespaced("", "v1", "events", "Even
 static SERIES_EVENTS: ResourceType = ResourceType::namespaced("events.k8s.io", "v1", "events", "Event");
 
 /// The type of an event.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum EventType {
     /// Normal operation.
     Normal,
@@ -81,6 +83,17 @@ impl ObjectReference {
             uid: metadata.uid.clone(),
             resource_version: metadata.resource_version.clone(),
         }
+    }
+
+    /// It is the same for all versions of the object.
+    fn digest(&self) -> EventDigest {
+        EventDigest::of((
+            &self.api_version,
+            &self.kind,
+            &self.namespace,
+            &self.name,
+            &self.uid,
+        ))
     }
 
     fn tree(&self) -> Value {
@@ -228,7 +241,7 @@ impl EventRecorder {
 
         let name = format!("{}.{hash:x}", regarding.name);
         let severity = EventType::Warning;
-        let identity = (regarding.clone(), severity, reason.to_owned(), message.clone());
+        let identity = EventDigest::of((regarding.digest(), severity, reason, &message));
         let reason = reason.to_owned();
         let action = String::new();
         let at = crate::clock::now();
@@ -258,14 +271,13 @@ impl EventRecorder {
 
 /// The creation of an event, or a change of its count.
 struct EventWrite {
-    identity: EventKey,
+    /// Of the object, the type, the reason and a text. Repetitions have the same.
+    identity: EventDigest,
     note: PendingEvent,
     name: String,
     count: i64,
     patch: Option<Value>,
 }
-
-type EventKey = (ObjectReference, EventType, String, String);
 
 struct WrittenEvent {
     name: String,
@@ -306,9 +318,9 @@ struct EventSource {
 
 #[derive(Default)]
 struct RecentEvents {
-    known: BTreeMap<Arc<EventKey>, WrittenEvent>,
+    known: BTreeMap<EventDigest, WrittenEvent>,
     correlator: EventCorrelator,
-    order: VecDeque<Arc<EventKey>>,
+    order: VecDeque<EventDigest>,
     expiry: EventExpiry,
     dropped: u64,
     drops_logged: Option<tokio::time::Instant>,
@@ -323,14 +335,11 @@ impl RecentEvents {
             self.correlator.forget_before(oldest);
         }
 
-        let regarding = ObjectReference {
-            resource_version: String::new(),
-            ..note.regarding.clone()
-        };
+        let regarding = note.regarding.digest();
 
         let (message, text) = match style {
             EventApi::Count => {
-                let kind = (&regarding, note.severity, note.reason.as_str());
+                let kind = (regarding, note.severity, note.reason.as_str());
                 self.correlator.message(kind, &note.message, note.at)
             }
             // A series ignores the message, so that `1 Insufficient cpu` and `2 Insufficient cpu` belong to
@@ -338,8 +347,8 @@ impl RecentEvents {
             EventApi::Series { .. } => (note.message.clone(), note.action.clone()),
         };
 
-        let identity = (regarding, note.severity, note.reason.clone(), text);
-        let is_allowed = *style != EventApi::Count || self.correlator.allows(&identity.0, note.at);
+        let identity = EventDigest::of((regarding, note.severity, &note.reason, text));
+        let is_allowed = *style != EventApi::Count || self.correlator.allows(regarding, note.at);
         let note = PendingEvent { message, ..note };
 
         if let Some(known) = self.known.get_mut(&identity) {
@@ -359,7 +368,7 @@ impl RecentEvents {
         let name = is_allowed.then(|| new_name(&note))?;
 
         self.remember(
-            identity.clone(),
+            identity,
             WrittenEvent {
                 name: name.clone(),
                 count: 1,
@@ -376,10 +385,8 @@ impl RecentEvents {
         })
     }
 
-    fn remember(&mut self, identity: EventKey, known: WrittenEvent) {
-        let identity = Arc::new(identity);
-
-        if self.known.insert(Arc::clone(&identity), known).is_none() {
+    fn remember(&mut self, identity: EventDigest, known: WrittenEvent) {
+        if self.known.insert(identity, known).is_none() {
             self.order.push_back(identity);
         }
 

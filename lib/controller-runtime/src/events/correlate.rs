@@ -5,11 +5,12 @@
 //!
 //! Upstream: `k8s.io/client-go/tools/record`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::{EventType, ObjectReference};
+use super::EventType;
+use super::digest::EventDigest;
 
 /// From this number of different messages on, the events of one object and reason are combined.
 const MESSAGES_MAX: usize = 10;
@@ -22,11 +23,9 @@ const REFILL_SECONDS: f64 = 300.0;
 /// Objects with state. The state of all is reset when there would be more.
 const OBJECTS_MAX: usize = 4096;
 
-type AggregateKey = (ObjectReference, EventType, String);
-
 #[derive(Debug)]
 struct SimilarEvents {
-    messages: BTreeSet<String>,
+    messages: Vec<EventDigest>,
     last: Timestamp,
 }
 
@@ -39,15 +38,17 @@ struct TokenBucket {
 /// The recent events of one component.
 #[derive(Debug, Default)]
 pub(super) struct EventCorrelator {
-    similar: BTreeMap<AggregateKey, SimilarEvents>,
-    allowances: BTreeMap<ObjectReference, TokenBucket>,
+    /// By object, type and reason.
+    similar: BTreeMap<EventDigest, SimilarEvents>,
+    /// By object.
+    allowances: BTreeMap<EventDigest, TokenBucket>,
 }
 
 impl EventCorrelator {
     /// Returns the message to write for an event, and the message that distinguishes the event from others.
     pub(super) fn message(
         &mut self,
-        kind: (&ObjectReference, EventType, &str),
+        kind: (EventDigest, EventType, &str),
         message: &str,
         now: Timestamp,
     ) -> (String, String) {
@@ -55,10 +56,10 @@ impl EventCorrelator {
             self.similar.clear();
         }
 
-        let key = (kind.0.clone(), kind.1, kind.2.to_owned());
+        let key = EventDigest::of(kind);
 
         let similar = self.similar.entry(key).or_insert_with(|| SimilarEvents {
-            messages: BTreeSet::new(),
+            messages: Vec::new(),
             last: now,
         });
 
@@ -67,15 +68,17 @@ impl EventCorrelator {
         }
 
         similar.last = now;
-        similar.messages.insert(message.to_owned());
+        let digest = EventDigest::of(message);
 
-        if similar.messages.len() < MESSAGES_MAX {
+        if similar.messages.contains(&digest) {
             return (message.to_owned(), message.to_owned());
         }
 
-        // The set stays one below the limit, so that it does not grow and the next message is combined as
-        // well.
-        similar.messages.remove(message);
+        // The list stays one below the limit, so that each further message is combined.
+        if similar.messages.len() + 1 < MESSAGES_MAX {
+            similar.messages.push(digest);
+            return (message.to_owned(), message.to_owned());
+        }
 
         (
             format!("(combined from similar events): {message}"),
@@ -89,12 +92,12 @@ impl EventCorrelator {
     }
 
     /// Whether the rate limit allows another event about an object.
-    pub(super) fn allows(&mut self, regarding: &ObjectReference, now: Timestamp) -> bool {
+    pub(super) fn allows(&mut self, regarding: EventDigest, now: Timestamp) -> bool {
         if self.allowances.len() >= OBJECTS_MAX {
             self.allowances.clear();
         }
 
-        let allowance = self.allowances.entry(regarding.clone()).or_insert(TokenBucket {
+        let allowance = self.allowances.entry(regarding).or_insert(TokenBucket {
             tokens: BURST,
             at: now,
         });
@@ -116,15 +119,8 @@ impl EventCorrelator {
 mod tests {
     use super::*;
 
-    fn regarding() -> ObjectReference {
-        ObjectReference {
-            api_version: "v1".to_owned(),
-            kind: "Pod".to_owned(),
-            namespace: "a".to_owned(),
-            name: "b".to_owned(),
-            uid: "c".to_owned(),
-            resource_version: String::new(),
-        }
+    fn regarding() -> EventDigest {
+        EventDigest::of("an object")
     }
 
     #[test]
@@ -135,7 +131,7 @@ mod tests {
         let mut message = |number: i64, second: i64| {
             let now = Timestamp::from_second(second).expect("in range");
             let text = format!("Created pod: {number}");
-            correlator.message((&object, EventType::Normal, "SuccessfulCreate"), &text, now)
+            correlator.message((object, EventType::Normal, "SuccessfulCreate"), &text, now)
         };
 
         for number in 0..9 {
@@ -155,7 +151,7 @@ mod tests {
 
         let mut allowed = |second: i64, times: usize| {
             let now = Timestamp::from_second(second).expect("in range");
-            (0..times).filter(|_| correlator.allows(&object, now)).count()
+            (0..times).filter(|_| correlator.allows(object, now)).count()
         };
 
         assert_eq!(allowed(0, 100), 25);
