@@ -14,7 +14,8 @@ pub struct DecodedPods(DecodeCache<Pod>);
 impl DecodedPods {
     /// Keeps all pods decoded until cancelled.
     pub fn keep(&self, client: kube::Client, cancel: CancellationToken) -> BoxFuture<'static, ()> {
-        self.follow(&Cache::new(), Client::new(client), cancel)
+        // The list of a follower may be older than the term in which the controllers start.
+        DecodedPods(self.0.with_own_list()).follow(&Cache::new(), Client::new(client), cancel)
     }
 
     pub(crate) fn follow(

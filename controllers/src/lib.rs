@@ -43,6 +43,7 @@ mod gated;
 mod hash;
 mod history;
 mod job;
+mod late_start;
 mod lease;
 mod metrics;
 mod migration;
@@ -309,7 +310,13 @@ fn start(
 
     let wanted = |controller| options.controllers.contains(&controller);
     let namespaces = Cache::<views::Namespace>::new();
-    let namespace_listener = namespace::start(&mut context, &namespaces, wanted(ControllerName::Namespace));
+    let pods = Cache::<views::Pod>::new();
+    let namespace_listener = namespace::start(
+        &mut context,
+        &namespaces,
+        &pods,
+        wanted(ControllerName::Namespace),
+    );
     start_accounts(&mut context, options, &namespaces, &wanted);
 
     if wanted(ControllerName::ClusterRoleAggregation) {
@@ -323,8 +330,6 @@ fn start(
 
     bootstrap::start(&mut context, bootstrap_controllers);
 
-    let pods = Cache::<views::Pod>::new();
-
     let quota_listener = if wanted(ControllerName::ResourceQuota) {
         quota::start(&mut context, &pods)
     } else {
@@ -332,7 +337,7 @@ fn start(
     };
 
     if wanted(ControllerName::GarbageCollector) {
-        garbage::start(&mut context, namespace_listener, quota_listener);
+        garbage::start(&mut context, &pods, namespace_listener, quota_listener);
     }
 
     let nodes = Cache::<views::Node>::new();

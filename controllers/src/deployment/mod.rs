@@ -65,7 +65,17 @@ pub(crate) fn start(
     let queue = WorkQueue::new();
 
     let deployment_queue = queue.clone();
-    deployments.on_change(move |change| deployment_queue.add(change.latest().metadata().key()));
+
+    deployments.on_change(move |change| {
+        let deployment = change.latest();
+        let key = deployment.metadata.key();
+
+        if deployment.status.observed_generation < deployment.metadata.generation {
+            deployment_queue.add_urgent(key);
+        } else {
+            deployment_queue.add(key);
+        }
+    });
 
     let set_queue = queue.clone();
     let owners = deployments.clone();

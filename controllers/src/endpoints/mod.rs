@@ -265,7 +265,7 @@ impl EndpointCaches {
         let services = self.services.clone();
         let pod_pacer = Arc::clone(&pacer);
 
-        self.pods.on_change(move |change| {
+        self.pods.on_later_change(move |change| {
             for key in services_of(change, &services) {
                 if change.old.is_some_and(|old| old.ready() && old.active()) {
                     pod_pacer.hurry(&key);
@@ -279,7 +279,7 @@ impl EndpointCaches {
         let services = self.services.clone();
         let pods = self.pods.clone();
 
-        self.nodes.on_change(move |change| {
+        self.nodes.on_later_change(move |change| {
             let zone =
                 |node: Option<&Arc<Node>>| node.and_then(|node| node.metadata.labels.get(ZONE).cloned());
 

@@ -20,10 +20,10 @@ use std::time::Duration;
 use controller_runtime::client::{PartialObject, Preconditions};
 use controller_runtime::panics::Quarantine;
 use controller_runtime::{
-    Action, Client, DeleteOptions, EventRecorder, EventType, ObjectKey, ObjectMetadata, ObjectReference,
-    OwnerReference, PatchKind, Reconcile, ResourceType, WorkQueue, failure, panics,
+    Action, Cache, Client, DeleteOptions, EventRecorder, EventType, ObjectKey, ObjectMetadata,
+    ObjectReference, OwnerReference, PatchKind, Reconcile, ResourceType, WorkQueue, failure, panics,
 };
-use futures::{FutureExt as _, StreamExt};
+use futures::StreamExt;
 use json_tree::{Value, json};
 use tokio_util::sync::CancellationToken;
 
@@ -31,9 +31,10 @@ use self::graph::{GcObjectId, GcTask, GraphEffects, GraphNode, OwnerGraph};
 use self::monitors::{MonitorListeners, ResourceMonitors};
 use self::ownership::{FOREGROUND, ORPHAN};
 use self::plan::{DependentsState, GcDecision, GcFinalizers, OwnerState};
-use crate::ControllerContext;
 use crate::namespace::DeletionListener;
 use crate::quota::QuotaUsageListener;
+use crate::views::Pod;
+use crate::{ControllerContext, late_start};
 
 const NAME: &str = "garbage-collector";
 const WORKERS: usize = 20;
@@ -67,6 +68,7 @@ struct GarbageCollector {
 
 pub(crate) fn start(
     context: &mut ControllerContext<'_>,
+    pods: &Cache<Pod>,
     emptied: DeletionListener,
     freed: QuotaUsageListener,
 ) {
@@ -111,11 +113,14 @@ pub(crate) fn start(
         )
     };
 
-    context.spawn(
-        panics::restarting(NAME, context.cancel.clone(), start)
-            .map(drop)
-            .boxed(),
-    );
+    let start_time = late_start::after(pods);
+    let cancel = context.cancel.clone();
+
+    context.spawn(Box::pin(async move {
+        if cancel.run_until_cancelled(start_time).await.is_some() {
+            panics::restarting(NAME, cancel, start).await;
+        }
+    }));
 }
 
 impl SharedGraph {

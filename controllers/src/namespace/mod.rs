@@ -22,8 +22,8 @@ use serde::Deserialize;
 
 use self::plan::{DeletionAttempt, FINALIZER, NamespaceAction, RemainingObjects};
 use crate::catalog::{ResourceCatalog, ServedResource};
-use crate::views::Namespace;
-use crate::{ControllerContext, resources};
+use crate::views::{Namespace, Pod};
+use crate::{ControllerContext, late_start, resources};
 
 /// Longest pause between two attempts for a namespace that cannot be emptied.
 const RETRY_MAX: Duration = Duration::from_secs(60);
@@ -61,6 +61,7 @@ impl DeletionListener {
 pub(crate) fn start(
     context: &mut ControllerContext<'_>,
     namespaces: &Cache<Namespace>,
+    pods: &Cache<Pod>,
     enabled: bool,
 ) -> DeletionListener {
     let queue = WorkQueue::with_retry_max(RETRY_MAX);
@@ -89,7 +90,12 @@ pub(crate) fn start(
         namespaces: namespaces.clone(),
     });
 
-    context.work(controller, queue, 10, vec![namespaces.synced()]);
+    context.work(
+        controller,
+        queue,
+        10,
+        vec![namespaces.synced(), late_start::after(pods)],
+    );
     emptied
 }
 

@@ -20,7 +20,7 @@ use kinds::quota::{self, CountedObjects};
 use serde::Deserialize;
 
 use crate::views::{MetadataOnly, Pod, WithTree};
-use crate::{ControllerContext, resources};
+use crate::{ControllerContext, late_start, resources};
 
 /// Longest time between two counts of a quota.
 const RESYNC: Duration = Duration::from_secs(300);
@@ -126,14 +126,9 @@ pub(crate) fn start(context: &mut ControllerContext<'_>, pods: &Cache<Pod>) -> Q
         later: freed.queue.clone(),
     });
 
-    context.work(first, urgent, WORKERS, vec![freed.quotas.synced()]);
-
-    context.work(
-        controller,
-        freed.queue.clone(),
-        WORKERS,
-        vec![freed.quotas.synced()],
-    );
+    let ready = || vec![freed.quotas.synced(), late_start::after(pods)];
+    context.work(first, urgent, WORKERS, ready());
+    context.work(controller, freed.queue.clone(), WORKERS, ready());
 
     freed
 }

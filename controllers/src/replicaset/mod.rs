@@ -75,12 +75,24 @@ pub(crate) fn start(
     let queue = WorkQueue::new();
 
     let set_queue = queue.clone();
-    sets.on_change(move |change| set_queue.add(change.latest().metadata().key()));
+
+    sets.on_change(move |change| {
+        let set = change.latest();
+        let key = set.metadata.key();
+
+        if set.status.observed_generation < set.metadata.generation
+            || set.status.replicas != set.spec.replicas
+        {
+            set_queue.add_urgent(key);
+        } else {
+            set_queue.add(key);
+        }
+    });
 
     let pod_queue = queue.clone();
     let owners = sets.clone();
 
-    pods.on_change(move |change| {
+    pods.on_later_change(move |change| {
         for key in owners_of(change, &kind.resource.kind, &owners, |set| selector(set)) {
             pod_queue.add(key);
         }

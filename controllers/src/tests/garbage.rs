@@ -200,3 +200,27 @@ async fn a_dependent_is_orphaned_although_its_watch_reports_it_after_the_owner_h
 
     assert!(api.get("lids", "after").is_null());
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_collector_waits_for_the_list_of_pods_but_not_for_ever() {
+    let api = FakeApi::new();
+
+    let _leading = collect(&api, |path| match path {
+        "/api/v1/pods" => Some(failure(500)),
+        VERSION => Some((200, json!({ "resources": [resource("pots")] }))),
+        _ => None,
+    });
+
+    let owner = json!({ "apiVersion": "example.com/v1", "kind": "pots", "name": "absent", "uid": "unknown" });
+    api.merge(
+        "pots",
+        "stray",
+        json!({ "metadata": { "ownerReferences": [owner] } }),
+    );
+
+    pass(25).await;
+    assert!(!api.get("pots", "stray").is_null());
+
+    pass(10).await;
+    assert!(api.get("pots", "stray").is_null());
+}

@@ -18,6 +18,7 @@ use std::sync::{Arc, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use api_objects::selector::{LabelSelector, includes};
 use futures::StreamExt;
 use futures::future::{BoxFuture, OptionFuture};
+use futures::stream::BoxStream;
 use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -25,10 +26,10 @@ use tokio_util::sync::CancellationToken;
 use self::index::{IndexedObjects, ObjectSlot};
 use crate::client::Client;
 use crate::decoded::DecodeCache;
-use crate::listeners::CacheListeners;
+use crate::listeners::{CacheListener, CacheListeners};
 use crate::metadata::{Labels, ObjectKey, position};
-use crate::object::{DecodeFn, ReflectedObject, decode, typed};
-use crate::reflector::{ReflectorEvent, UnreadableObjects, WatchSource, follow};
+use crate::object::{ReflectedObject, decode, typed};
+use crate::reflector::{OBJECTS_A_TURN, ReflectorEvent, UnreadableObjects, WatchSource, follow, follow_from};
 
 static VISITED: AtomicU64 = AtomicU64::new(0);
 
@@ -131,10 +132,11 @@ impl<T: ReflectedObject + DeserializeOwned> Cache<T> {
         source: WatchSource,
         cancel: CancellationToken,
     ) -> BoxFuture<'static, ()> {
-        Arc::clone(&self.store).follow(client, source, decode::<T>, cancel)
+        Arc::clone(&self.store).follow(follow(client, source, decode::<T>), cancel)
     }
 
-    /// Like [`Cache::follow`], with the objects that other caches of the same source have decoded.
+    /// Like [`Cache::follow`], with the objects that other caches of the same source have decoded. If one of them still waits
+    /// for its first list, both use that list, although it may have begun before this call.
     pub fn follow_sharing(
         &self,
         decoded: &DecodeCache<T>,
@@ -142,8 +144,10 @@ impl<T: ReflectedObject + DeserializeOwned> Cache<T> {
         mut source: WatchSource,
         cancel: CancellationToken,
     ) -> BoxFuture<'static, ()> {
-        source.versions = Some(Arc::clone(&decoded.0));
-        self.follow(client, source, cancel)
+        source.versions = Some(Arc::clone(&decoded.versions));
+        let updates = follow_from(client, source, decode::<T>, Some(decoded.join_first_list()));
+
+        Arc::clone(&self.store).follow(updates, cancel)
     }
 }
 
@@ -160,15 +164,13 @@ impl<T: ReflectedObject> Cache<T> {
 
     /// Calls `listener` after each change. The listener must not block. A call that panics is repeated.
     pub fn on_change(&self, listener: impl Fn(&CacheChange<'_, T>) + Send + Sync + 'static) {
-        self.store.listeners.add(Box::new(move |old, new| {
-            let old = old.map(|old| typed(Arc::clone(old)));
-            let new = new.map(|new| typed(Arc::clone(new)));
+        self.store.listeners.add(untyped(listener));
+    }
 
-            listener(&CacheChange {
-                old: old.as_ref(),
-                new: new.as_ref(),
-            });
-        }));
+    /// Like [`Cache::on_change`], but not for the objects of the first list. It suits a listener that only queues keys which the
+    /// first list of another cache queues anyway, for a controller that waits for both.
+    pub fn on_later_change(&self, listener: impl Fn(&CacheChange<'_, T>) + Send + Sync + 'static) {
+        self.store.listeners.add_for_later(untyped(listener));
     }
 
     /// One object.
@@ -218,6 +220,20 @@ impl<T: ReflectedObject> Cache<T> {
     }
 }
 
+fn untyped<T: ReflectedObject>(
+    listener: impl Fn(&CacheChange<'_, T>) + Send + Sync + 'static,
+) -> CacheListener {
+    Box::new(move |old, new| {
+        let old = old.map(|old| typed(Arc::clone(old)));
+        let new = new.map(|new| typed(Arc::clone(new)));
+
+        listener(&CacheChange {
+            old: old.as_ref(),
+            new: new.as_ref(),
+        });
+    })
+}
+
 #[derive(Clone, Copy)]
 enum CacheQuery<'a> {
     All,
@@ -263,18 +279,18 @@ impl UntypedCache {
 
     fn follow(
         self: Arc<Self>,
-        client: Client,
-        source: WatchSource,
-        decode: DecodeFn,
+        mut updates: BoxStream<'static, ReflectorEvent>,
         cancel: CancellationToken,
     ) -> BoxFuture<'static, ()> {
-        let mut updates = follow(client, source, decode);
         let following = ListenersGuard(Arc::clone(&self));
 
         Box::pin(async move {
             let _following = following;
 
             let apply = async {
+                self.fill(updates.next().await.expect("the stream of updates does not end"))
+                    .await;
+
                 loop {
                     let due = self.listeners.due();
 
@@ -292,6 +308,37 @@ impl UntypedCache {
                 () = apply => {}
             }
         })
+    }
+
+    /// Applies the first list. The listeners of a large one take a second, in which the other tasks of the thread have to run.
+    async fn fill(&self, update: ReflectorEvent) {
+        let is_empty = self.read().objects.all().is_empty();
+
+        let (objects, unreadable, position) = match update {
+            ReflectorEvent::Replace(objects, unreadable, position) if is_empty => {
+                (objects, unreadable, position)
+            }
+            update => return self.apply(update),
+        };
+
+        let objects = IndexedObjects::of(objects);
+        let slots: Vec<ObjectSlot> = objects.all().iter().cloned().collect();
+
+        *self.write() = CacheState {
+            objects,
+            unreadable,
+            position,
+        };
+
+        for (index, slot) in slots.iter().enumerate() {
+            self.listeners.notify_listed(slot.key(), &slot.object());
+
+            if (index + 1).is_multiple_of(OBJECTS_A_TURN) {
+                tokio::task::yield_now().await;
+            }
+        }
+
+        self.synced.send_replace(true);
     }
 
     pub(crate) fn apply(&self, update: ReflectorEvent) {

@@ -127,6 +127,11 @@ async fn run_worker(controller: &dyn DynController, queue: &WorkQueue) {
 
         // Only now may another worker take the key.
         queue.done(&key);
+
+        // A reconcile that writes nothing never waits, so a worker would keep its thread for the whole backlog.
+        if queue.has_backlog() {
+            tokio::task::yield_now().await;
+        }
     }
 }
 

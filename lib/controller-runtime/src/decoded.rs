@@ -1,20 +1,55 @@
 //! Lets several caches of one collection use the same decoded objects.
 //!
-//! Each cache keeps its own list and watch, and is therefore as current as without this. It only skips the decoding of a version
-//! that another cache still has.
+//! Each cache keeps its own watch, and skips the decoding of a version that another cache still has. Caches that start together
+//! also use one first list.
 
 use std::collections::HashMap;
 use std::marker::PhantomData;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
-use tokio::sync::Semaphore;
+use tokio::sync::{OnceCell, Semaphore};
 
 use crate::json;
 use crate::object::{DecodeFn, ReflectedObject};
+use crate::reflector::ListedObjects;
 
 /// The versions that the caches of one collection of one server have decoded. Clones share them.
 #[derive(Debug, Clone, Default)]
-pub struct DecodeCache<T>(pub(crate) Arc<DecodedVersions>, PhantomData<fn() -> T>);
+pub struct DecodeCache<T> {
+    pub(crate) versions: Arc<DecodedVersions>,
+    /// Only the caches that wait for the list keep it alive.
+    first_list: Arc<Mutex<Weak<FirstList>>>,
+    object: PhantomData<fn() -> T>,
+}
+
+/// The list with which several caches begin. The first one to ask for it reads it.
+pub(crate) type FirstList = OnceCell<ListedObjects>;
+
+impl<T> DecodeCache<T> {
+    /// A clone that shares versions, but no first list. A list may have begun before a cache joins it, so caches that start at
+    /// unrelated times must not share one.
+    #[must_use]
+    pub fn with_own_list(&self) -> Self {
+        Self {
+            versions: Arc::clone(&self.versions),
+            first_list: Arc::default(),
+            object: PhantomData,
+        }
+    }
+
+    /// The first list that another cache still waits for, or else a new one.
+    pub(crate) fn join_first_list(&self) -> Arc<FirstList> {
+        let mut current = self.first_list.lock().unwrap_or_else(PoisonError::into_inner);
+
+        if let Some(list) = current.upgrade().filter(|list| !list.initialized()) {
+            return list;
+        }
+
+        let list = Arc::default();
+        *current = Arc::downgrade(&list);
+        list
+    }
+}
 
 #[derive(Debug)]
 pub(crate) struct DecodedVersions {

@@ -14,9 +14,14 @@ pub(crate) type CacheListener = Box<dyn Fn(MaybeObject<'_>, MaybeObject<'_>) + S
 
 #[derive(Default)]
 pub(crate) struct CacheListeners {
-    all: RwLock<Vec<CacheListener>>,
+    all: RwLock<Vec<AddedListener>>,
     /// At most one call for each object and listener.
     missed: Mutex<BTreeMap<(ObjectKey, usize), MissedCall>>,
+}
+
+struct AddedListener {
+    listener: CacheListener,
+    wants_first_list: bool,
 }
 
 /// A call that panicked. Later changes of the object are merged into it.
@@ -29,6 +34,21 @@ struct MissedCall {
 
 impl CacheListeners {
     pub(crate) fn add(&self, listener: CacheListener) {
+        self.push(AddedListener {
+            listener,
+            wants_first_list: true,
+        });
+    }
+
+    /// Adds a listener that is not called for the objects of the first list.
+    pub(crate) fn add_for_later(&self, listener: CacheListener) {
+        self.push(AddedListener {
+            listener,
+            wants_first_list: false,
+        });
+    }
+
+    fn push(&self, listener: AddedListener) {
         self.all
             .write()
             .unwrap_or_else(PoisonError::into_inner)
@@ -41,10 +61,21 @@ impl CacheListeners {
         self.missed().clear();
     }
 
+    /// Reports an object of the first list.
+    pub(crate) fn notify_listed(&self, key: &ObjectKey, object: &Arc<dyn ReflectedObject>) {
+        let all = self.all.read().unwrap_or_else(PoisonError::into_inner);
+
+        for (index, added) in all.iter().enumerate() {
+            if added.wants_first_list {
+                self.call((key, index, &added.listener), None, Some(object), 0);
+            }
+        }
+    }
+
     pub(crate) fn notify(&self, key: &ObjectKey, old: MaybeObject<'_>, new: MaybeObject<'_>) {
         let has_missed = !self.missed().is_empty();
 
-        for (index, listener) in self
+        for (index, AddedListener { listener, .. }) in self
             .all
             .read()
             .unwrap_or_else(PoisonError::into_inner)
@@ -96,7 +127,12 @@ impl CacheListeners {
             },
         ) in due
         {
-            self.call((&key, index, &all[index]), old.as_ref(), new.as_ref(), failures);
+            self.call(
+                (&key, index, &all[index].listener),
+                old.as_ref(),
+                new.as_ref(),
+                failures,
+            );
         }
     }
 

@@ -1,9 +1,12 @@
 //! A queue of keys. It contains each key at most once and never gives a key to two workers at a time. A key
 //! is due now, at a later time, or after a pause that grows with its failures. The namespaces of the due keys take turns.
 //!
+//! The keys that are added before a worker asks for one are the backlog. They come from the first lists, and most need no work.
+//! The backlog gets every second turn, so a later change waits for one of its keys and not for all.
+//!
 //! Upstream: `k8s.io/client-go/util/workqueue`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -25,7 +28,14 @@ const POSTPONED_MAX: Duration = Duration::from_secs(365 * 86_400);
 #[derive(Default)]
 struct WorkQueueState {
     ready: FairQueue<ObjectKey>,
-    /// Due keys and when they were added: those in `ready`, and those that were added while a worker has them.
+    /// A key that has moved to `ready` stays here, and is skipped.
+    backlog: FairQueue<ObjectKey>,
+    /// The keys in `backlog` that have not moved. Nothing iterates over them.
+    in_backlog: HashSet<ObjectKey, foldhash::fast::RandomState>,
+    is_turn_of_ready: bool,
+    /// Whether a worker has asked for a key.
+    has_started: bool,
+    /// Due keys and when they were added: those that wait for a worker, and those that were added while a worker has them.
     due: BTreeMap<ObjectKey, Instant>,
     /// The keys that workers have, and since when.
     taken: BTreeMap<ObjectKey, Instant>,
@@ -97,10 +107,31 @@ impl WorkQueue {
 
     /// Makes a key due now.
     pub fn add(&self, key: ObjectKey) {
-        if self.lock().make_due(key, Instant::now()) {
-            self.shared.adds.fetch_add(1, Ordering::Relaxed);
-            self.shared.changed.notify_one();
+        let mut state = self.lock();
+
+        let is_new = if state.has_started {
+            state.make_due(key, Instant::now())
+        } else {
+            state.add_to_backlog(key, Instant::now())
+        };
+
+        drop(state);
+
+        if is_new {
+            self.announce();
         }
+    }
+
+    /// Like [`WorkQueue::add`], for a key that is known to need work. It is never a part of the backlog.
+    pub fn add_urgent(&self, key: ObjectKey) {
+        if self.lock().make_due(key, Instant::now()) {
+            self.announce();
+        }
+    }
+
+    fn announce(&self) {
+        self.shared.adds.fetch_add(1, Ordering::Relaxed);
+        self.shared.changed.notify_one();
     }
 
     /// Makes a key due after a time, unless it is due earlier already.
@@ -141,17 +172,24 @@ impl WorkQueue {
         self.lock().failures.remove(key);
     }
 
+    /// Whether keys of the backlog are left.
+    pub(crate) fn has_backlog(&self) -> bool {
+        !self.lock().in_backlog.is_empty()
+    }
+
     /// Waits for the next due key and takes it. The caller must call [`WorkQueue::done`] afterwards.
     pub async fn next(&self) -> ObjectKey {
         loop {
             let wait_until = {
                 let mut state = self.lock();
+                state.has_started = true;
+
                 let now = Instant::now();
                 let woken = state.wake(now);
                 self.shared.adds.fetch_add(woken, Ordering::Relaxed);
 
                 if let Some((key, added)) = state.take(now) {
-                    let more = state.ready.count() > 0;
+                    let more = state.waiting() > 0;
                     drop(state);
                     self.shared.waited.observe(now.saturating_duration_since(added));
 
@@ -201,7 +239,7 @@ impl WorkQueue {
 
     /// Number of keys that are due now and not taken.
     pub fn depth(&self) -> usize {
-        self.lock().ready.count()
+        self.lock().waiting()
     }
 
     /// What the queue has counted.
@@ -243,6 +281,11 @@ impl WorkQueueState {
     fn make_due(&mut self, key: ObjectKey, now: Instant) -> bool {
         self.cancel_later(&key);
 
+        if self.in_backlog.remove(&key) {
+            self.ready.push(&key.namespace.clone(), key);
+            return false;
+        }
+
         if self.due.contains_key(&key) {
             return false;
         }
@@ -254,6 +297,25 @@ impl WorkQueueState {
         }
 
         true
+    }
+
+    /// Returns whether the key was not due already.
+    fn add_to_backlog(&mut self, key: ObjectKey, now: Instant) -> bool {
+        self.cancel_later(&key);
+
+        if self.due.contains_key(&key) {
+            return false;
+        }
+
+        self.due.insert(key.clone(), now);
+        self.backlog.push(&key.namespace, key.clone());
+        self.in_backlog.insert(key);
+        true
+    }
+
+    /// Number of due keys that no worker has.
+    fn waiting(&self) -> usize {
+        self.ready.count() + self.in_backlog.len()
     }
 
     fn postpone(&mut self, key: ObjectKey, at: Instant) {
@@ -291,10 +353,34 @@ impl WorkQueueState {
 
     /// Takes the next key, and returns it with the time at which it was added.
     fn take(&mut self, now: Instant) -> Option<(ObjectKey, Instant)> {
-        let key = self.ready.pop()?;
+        let key = if self.is_turn_of_ready {
+            self.pop_ready().or_else(|| self.pop_backlog())?
+        } else {
+            self.pop_backlog().or_else(|| self.pop_ready())?
+        };
+
         let added = self.due.remove(&key).unwrap_or(now);
         self.taken.insert(key.clone(), now);
         Some((key, added))
+    }
+
+    fn pop_ready(&mut self) -> Option<ObjectKey> {
+        let key = self.ready.pop()?;
+        self.is_turn_of_ready = false;
+        Some(key)
+    }
+
+    fn pop_backlog(&mut self) -> Option<ObjectKey> {
+        self.is_turn_of_ready = true;
+
+        while let Some(key) = self.backlog.pop() {
+            if self.in_backlog.remove(&key) {
+                return Some(key);
+            }
+        }
+
+        self.in_backlog.shrink_to_fit();
+        None
     }
 }
 
@@ -388,6 +474,32 @@ mod tests {
         }
 
         assert_eq!(pauses, [5, 10, 20, 5, 10]);
+    }
+
+    /// After a start, a new ReplicaSet waited for the first reconcile of all others.
+    #[tokio::test(start_paused = true)]
+    async fn changes_take_turns_with_the_keys_of_the_first_lists() {
+        let queue = WorkQueue::new();
+        let key = |name: &str| ObjectKey::new("", name);
+
+        for name in ["old1", "old2", "old3", "changed", "old4", "old1"] {
+            queue.add(key(name));
+        }
+
+        queue.add_urgent(key("urgent"));
+        assert_eq!(queue.next().await, key("old1"));
+
+        queue.add(key("new"));
+        queue.add(key("changed"));
+        assert_eq!(queue.depth(), 6);
+
+        for name in ["urgent", "old2", "new", "old3", "changed", "old4"] {
+            assert_eq!(queue.next().await, key(name));
+            queue.done(&key(name));
+        }
+
+        assert_eq!(queue.depth(), 0);
+        assert_eq!(queue.counts().adds, 7);
     }
 
     #[tokio::test(start_paused = true)]

@@ -20,7 +20,7 @@ use serde::de::Error as _;
 use tokio::time::Instant;
 
 use crate::client::{Client, METADATA_ONLY, METADATA_ONLY_LIST, PartialObject, request, text, with_query};
-use crate::decoded::DecodedVersions;
+use crate::decoded::{DecodedVersions, FirstList};
 use crate::items::ListSplitter;
 use crate::lines::{LineSplitter, next_piece};
 use crate::metadata::{ObjectKey, position};
@@ -34,6 +34,10 @@ const BACKOFF_MIN: Duration = Duration::from_millis(100);
 const BACKOFF_MAX: Duration = Duration::from_secs(30);
 /// Seconds until the server ends a watch. Without a limit it chooses one between 5 and 10 minutes.
 const WATCH_SECONDS: &str = "290";
+
+/// Objects of a list after which the other tasks of the thread run, which is after about 10 ms. With shorter turns, a list would
+/// hardly advance while thousands of nodes connect.
+pub(crate) const OBJECTS_A_TURN: usize = 1024;
 
 /// Selects the objects to follow.
 #[derive(Debug, Clone)]
@@ -163,6 +167,16 @@ pub(crate) fn follow(
     source: WatchSource,
     decode: DecodeFn,
 ) -> BoxStream<'static, ReflectorEvent> {
+    follow_from(client, source, decode, None)
+}
+
+/// Like [`follow`]. It begins with a list that it shares with other reflectors of the same source, if there is one.
+pub(crate) fn follow_from(
+    client: Client,
+    source: WatchSource,
+    decode: DecodeFn,
+    first_list: Option<Arc<FirstList>>,
+) -> BoxStream<'static, ReflectorEvent> {
     let decoder = Decoder {
         source,
         decode,
@@ -174,6 +188,7 @@ pub(crate) fn follow(
     let reflector = Box::new(Reflector {
         client,
         decoder,
+        first_list,
         from: None,
         watch: None,
         pause: BACKOFF_MIN,
@@ -189,6 +204,8 @@ pub(crate) fn follow(
 struct Reflector {
     client: Client,
     decoder: Decoder,
+    /// Present until the first list has been passed on.
+    first_list: Option<Arc<FirstList>>,
     /// Resource version up to which changes were passed on. `None` if a list is needed.
     from: Option<String>,
     watch: Option<OpenWatch>,
@@ -211,8 +228,10 @@ struct Decoder {
 }
 
 /// The objects of a list.
-#[derive(Default)]
-struct ListedObjects {
+#[derive(Clone, Default)]
+pub(crate) struct ListedObjects {
+    resource_version: String,
+    is_lean: bool,
     objects: Vec<Arc<dyn ReflectedObject>>,
     unreadable: UnreadableObjects,
 }
@@ -320,6 +339,22 @@ impl Reflector {
     }
 
     async fn list(&mut self) -> Result<ReflectorEvent, kube::Error> {
+        let listed = match self.first_list.clone() {
+            Some(shared) => shared.get_or_try_init(|| self.read_list()).await?.clone(),
+            None => self.read_list().await?,
+        };
+
+        let at = position(&listed.resource_version);
+        self.first_list = None;
+        self.from = Some(listed.resource_version);
+        self.pause = BACKOFF_MIN;
+        self.decoder.is_lean = listed.is_lean;
+        self.decoder.reported.clone_from(&listed.unreadable);
+
+        Ok(ReflectorEvent::Replace(listed.objects, listed.unreadable, at))
+    }
+
+    async fn read_list(&mut self) -> Result<ListedObjects, kube::Error> {
         let versions = self.decoder.source.versions.clone();
 
         let _permit = match &versions {
@@ -332,20 +367,19 @@ impl Reflector {
         self.decoder.is_lean = response.headers().contains_key(api_objects::lean::HEADER);
 
         let body = response.into_body();
-        let mut listed = ListedObjects::default();
 
-        let from = if self.decoder.is_lean {
+        let mut listed = ListedObjects {
+            is_lean: self.decoder.is_lean,
+            ..ListedObjects::default()
+        };
+
+        listed.resource_version = if self.decoder.is_lean {
             self.decoder.list_of_lines(body, &mut listed).await?
         } else {
             self.decoder.list(body, &mut listed).await?
         };
 
-        let at = position(&from);
-        self.from = Some(from);
-        self.pause = BACKOFF_MIN;
-        self.decoder.reported.clone_from(&listed.unreadable);
-
-        Ok(ReflectorEvent::Replace(listed.objects, listed.unreadable, at))
+        Ok(listed)
     }
 
     async fn open(&mut self, from: &str) -> Result<OpenWatch, kube::Error> {
@@ -432,7 +466,10 @@ impl Decoder {
         }
 
         // A list from the server in this process never waits, and would keep the thread from the leases of nodes.
-        tokio::task::coop::consume_budget().await;
+        if (listed.objects.len() + listed.unreadable.len()).is_multiple_of(OBJECTS_A_TURN) {
+            tokio::task::yield_now().await;
+        }
+
         Ok(())
     }
 

@@ -14,8 +14,8 @@ use tokio_util::sync::CancellationToken;
 
 use crate::reflector::ReflectorEvent;
 use crate::{
-    Action, Cache, Client, Expectations, ObjectKey, ObjectMetadata, ObjectView, Reconcile, ReflectedObject,
-    ResourceType, TypedWatcher, WatchSource, WatcherEvent, WorkQueue,
+    Action, Cache, Client, DecodeCache, Expectations, ObjectKey, ObjectMetadata, ObjectView, Reconcile,
+    ReflectedObject, ResourceType, TypedWatcher, WatchSource, WatcherEvent, WorkQueue,
 };
 
 static THINGS: ResourceType = ResourceType::namespaced("", "v1", "things", "Thing");
@@ -166,6 +166,58 @@ async fn follow(script: &[&'static str]) -> (Vec<String>, Vec<String>, Cache<Thi
     let requests = requests.lock().expect("no panic").clone();
     let changes = changes.lock().expect("no panic").clone();
     (requests, changes, cache)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_listener_for_later_changes_misses_only_the_first_list() {
+    let script = [
+        "list 10: x version=5",
+        "watch: added y version=11, gone",
+        "list 30: y version=11, z version=20",
+    ];
+
+    let cancel = CancellationToken::new();
+    let (client, _) = scripted(&script, cancel.clone());
+    let cache = Cache::<Thing>::new();
+    let names = Arc::new(Mutex::new(String::new()));
+    let log = Arc::clone(&names);
+
+    cache.on_later_change(move |change| {
+        log.lock()
+            .expect("no panic")
+            .push_str(&change.latest().metadata.name);
+    });
+
+    cache.follow(client, WatchSource::all(&THINGS), cancel).await;
+    assert_eq!(*names.lock().expect("no panic"), "yxz");
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_caches_that_start_together_use_one_list() {
+    let decoded = DecodeCache::<Thing>::default();
+
+    let start = |decoded: &DecodeCache<Thing>, script: &[&'static str]| {
+        let cancel = CancellationToken::new();
+        let (client, requests) = scripted(script, cancel.clone());
+        let cache = Cache::<Thing>::new();
+        let following = cache.follow_sharing(decoded, client, WatchSource::all(&THINGS), cancel);
+
+        async move {
+            following.await;
+            let requests = requests.lock().expect("no panic").join(", ");
+            format!("{} after {requests}", cache.count())
+        }
+    };
+
+    let first = start(&decoded, &["list 10: x version=5, y version=6"]);
+    let unrelated = start(&decoded.with_own_list(), &["list 11: x version=5"]);
+    let second = start(&decoded, &["watch: added z version=12"]);
+    assert_eq!(first.await, "2 after list, watch 10");
+
+    let late = start(&decoded, &["list 13"]);
+    assert_eq!(late.await, "0 after list, watch 13");
+    assert_eq!(unrelated.await, "1 after list, watch 11");
+    assert_eq!(second.await, "3 after watch 10, watch 12");
 }
 
 #[tokio::test(start_paused = true)]

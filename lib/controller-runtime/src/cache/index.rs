@@ -39,6 +39,19 @@ pub(super) struct ObjectSlot(Arc<(ObjectKey, Mutex<Arc<dyn ReflectedObject>>)>);
 struct Postings<T>(HashMap<T, BTreeSet<ObjectSlot>, foldhash::fast::RandomState>);
 
 impl IndexedObjects {
+    /// The objects of a list. Sets that are built at once need few comparisons, and have no half-empty nodes.
+    pub(super) fn of(objects: Vec<Arc<dyn ReflectedObject>>) -> Self {
+        let slot =
+            |object: Arc<dyn ReflectedObject>| ObjectSlot(Arc::new((object.key(), Mutex::new(object))));
+        let all: BTreeSet<ObjectSlot> = objects.into_iter().map(slot).collect();
+
+        Self {
+            by_key: all.iter().cloned().collect(),
+            all,
+            ..Self::default()
+        }
+    }
+
     pub(super) fn all(&self) -> &BTreeSet<ObjectSlot> {
         &self.all
     }
@@ -55,13 +68,13 @@ impl IndexedObjects {
 
     pub(super) fn group(&self, group: &str) -> &BTreeSet<ObjectSlot> {
         self.groups
-            .get_or_init(|| self.build(Postings::add_groups))
+            .get_or_init(|| Postings::of(&self.all, |slot| slot.object().groups()))
             .get(group)
     }
 
     /// The objects with the rarest of these labels. `None` without labels.
     pub(super) fn labelled(&self, namespace: &str, labels: &Labels) -> Option<&BTreeSet<ObjectSlot>> {
-        let index = self.labels.get_or_init(|| self.build(Postings::add_labels));
+        let index = self.label_index();
 
         terms(namespace, labels)
             .map(|term| index.get(&term))
@@ -74,7 +87,7 @@ impl IndexedObjects {
         namespace: &str,
         selector: &LabelSelector,
     ) -> Option<BTreeSet<&ObjectSlot>> {
-        let index = self.labels.get_or_init(|| self.build(Postings::add_labels));
+        let index = self.label_index();
 
         let fixed = selector
             .match_labels
@@ -102,7 +115,11 @@ impl IndexedObjects {
 
     /// The objects whose selector may match these labels.
     pub(super) fn selecting(&self, namespace: &str, labels: &Labels) -> BTreeSet<&ObjectSlot> {
-        let index = self.selectors.get_or_init(|| self.build(Postings::add_selector));
+        let index = self.selectors.get_or_init(|| {
+            let mut index = Postings::default();
+            self.all.iter().for_each(|slot| index.add_selector(slot));
+            index
+        });
 
         terms(namespace, labels)
             .chain([term(namespace, None)])
@@ -199,10 +216,13 @@ impl IndexedObjects {
         }
     }
 
-    fn build<T: Default>(&self, add: fn(&mut Postings<T>, &ObjectSlot)) -> Postings<T> {
-        let mut index = Postings::default();
-        self.all.iter().for_each(|slot| add(&mut index, slot));
-        index
+    fn label_index(&self) -> &Postings<u64> {
+        let terms_of = |slot: &ObjectSlot| match slot.object().labels() {
+            Some(labels) => terms(&slot.key().namespace, labels).collect(),
+            None => Vec::new(),
+        };
+
+        self.labels.get_or_init(|| Postings::of(&self.all, terms_of))
     }
 }
 
@@ -217,15 +237,6 @@ fn terms(namespace: &str, labels: &Labels) -> impl Iterator<Item = u64> {
 /// A collision only adds candidates.
 fn term(namespace: &str, label: Option<(&String, &String)>) -> u64 {
     foldhash::quality::FixedState::default().hash_one((namespace, label))
-}
-
-impl Postings<String> {
-    fn add_groups(&mut self, slot: &ObjectSlot) {
-        slot.object()
-            .groups()
-            .into_iter()
-            .for_each(|group| self.add(group, slot));
-    }
 }
 
 impl Postings<u64> {
@@ -252,6 +263,22 @@ impl Postings<u64> {
 }
 
 impl<T: Hash + Eq> Postings<T> {
+    /// The slots of each term are collected in their order, so that its set is built without a search.
+    fn of(all: &BTreeSet<ObjectSlot>, terms_of: impl Fn(&ObjectSlot) -> Vec<T>) -> Self {
+        let mut lists = HashMap::<T, Vec<ObjectSlot>, foldhash::fast::RandomState>::default();
+
+        for slot in all {
+            for term in terms_of(slot) {
+                lists.entry(term).or_default().push(slot.clone());
+            }
+        }
+
+        let sets = lists
+            .into_iter()
+            .map(|(term, slots)| (term, slots.into_iter().collect()));
+        Self(sets.collect())
+    }
+
     fn get<Q: Hash + Eq + ?Sized>(&self, term: &Q) -> &BTreeSet<ObjectSlot>
     where
         T: Borrow<Q>,
