@@ -72,5 +72,5 @@ pub(super) fn address_of(pod: &Pod, ipv6: bool) -> Option<String> {
 
 /// Whether the endpoints of a Service contain the pod's host name.
 pub(super) fn has_hostname(pod: &Pod, service: &Service) -> bool {
-    !pod.spec.hostname.is_empty() && pod.spec.subdomain == service.metadata.name
+    !pod.spec.hostname.is_empty() && *pod.spec.subdomain == service.metadata.name
 }

@@ -370,7 +370,7 @@ fn endpoint(view: &EndpointSliceView<'_>, pod: &Pod, address: &str) -> Value {
     }
 
     if has_hostname(pod, view.service) {
-        endpoint["hostname"] = pod.spec.hostname.as_str().into();
+        endpoint["hostname"] = json!(pod.spec.hostname);
     }
 
     let distribution = view.service.spec.traffic_distribution.as_str();

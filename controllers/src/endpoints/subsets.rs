@@ -203,7 +203,7 @@ fn address(service: &Service, pod: &Pod, ip: &str) -> Value {
     }
 
     if has_hostname(pod, service) {
-        address["hostname"] = pod.spec.hostname.as_str().into();
+        address["hostname"] = json!(pod.spec.hostname);
     }
 
     address

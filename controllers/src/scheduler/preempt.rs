@@ -16,6 +16,7 @@ use super::plugin::{NodeRejection, RejectionReasons, available};
 use super::snapshot::SchedulerSnapshot;
 use super::victims::PreemptionVictims;
 use super::view::{Node, Pod, PodDisruptionBudget};
+use crate::views::pod::PreemptionPolicy;
 
 /// Condition reason of an evicted pod.
 pub(crate) const REASON: &str = "PreemptionByScheduler";
@@ -90,7 +91,7 @@ fn ineligible(
 ) -> Option<&'static str> {
     let pod = attempt.pod;
 
-    if pod.spec.preemption_policy == "Never" {
+    if pod.spec.preemption_policy == PreemptionPolicy::Never {
         return Some("not eligible due to preemptionPolicy=Never.");
     }
 

@@ -31,24 +31,32 @@ pub(crate) struct Pod {
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct PodSpec {
     pub(crate) node_name: String,
-    pub(crate) hostname: String,
-    pub(crate) subdomain: String,
+    pub(crate) hostname: Box<str>,
+    pub(crate) subdomain: Box<str>,
     pub(crate) scheduler_name: String,
     pub(crate) priority: i32,
-    pub(crate) preemption_policy: String,
+    pub(crate) preemption_policy: PreemptionPolicy,
     pub(crate) node_selector: Interned<Labels>,
     pub(crate) affinity: Interned<Affinity>,
     pub(crate) tolerations: Interned<Vec<Toleration>>,
     pub(crate) containers: Interned<Vec<Container>>,
     pub(crate) init_containers: Interned<Vec<Container>>,
-    pub(crate) overhead: ResourceList,
-    pub(crate) resources: ResourceRequirements,
-    pub(crate) scheduling_gates: Vec<PodSchedulingGate>,
+    pub(crate) overhead: Interned<ResourceList>,
+    pub(crate) resources: Interned<ResourceRequirements>,
+    pub(crate) scheduling_gates: Interned<Vec<PodSchedulingGate>>,
     pub(crate) topology_spread_constraints: Interned<Vec<TopologySpreadConstraint>>,
     #[serde(deserialize_with = "volume::relevant")]
     pub(crate) volumes: Box<[Volume]>,
-    pub(crate) resource_claims: Box<[PodResourceClaim]>,
+    pub(crate) resource_claims: Interned<Vec<PodResourceClaim>>,
     pub(crate) scheduling_group: Option<Box<SchedulingGroup>>,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
+pub(crate) enum PreemptionPolicy {
+    Never,
+    #[default]
+    #[serde(other)]
+    PreemptLowerPriority,
 }
 
 #[derive(Debug, Clone, Default, Deserialize)]
@@ -65,7 +73,7 @@ impl SchedulingGroup {
 }
 
 /// A reference to a ResourceClaim in the specification or the status of a pod.
-#[derive(Debug, Clone, Default, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct PodResourceClaim {
     pub(crate) name: String,
@@ -103,8 +111,8 @@ pub(crate) struct PodStatus {
     pub(crate) nominated_node_name: String,
     pub(crate) start_time: Option<Timestamp>,
     pub(crate) extended_resource_claim_status: Option<Box<PodResourceClaim>>,
-    pub(crate) resources: Option<AppliedResources>,
-    pub(crate) allocated_resources: ResizableResources,
+    pub(crate) resources: Option<Box<AppliedResources>>,
+    pub(crate) allocated_resources: Interned<ResizableResources>,
 }
 
 #[derive(Debug, Clone, Default, Deserialize)]
@@ -347,4 +355,10 @@ impl ObjectView for Pod {
 
         groups
     }
+}
+
+/// With its reference counts, a pod then takes a block of 640 bytes. The next size of the allocator is 768.
+#[test]
+fn a_decoded_pod_is_small() {
+    assert!(size_of::<Pod>() <= 624, "{}", size_of::<Pod>());
 }

@@ -23,6 +23,7 @@ pub(crate) struct ServiceSpec {
     pub(crate) cluster_ip: String,
     pub(crate) ip_families: Vec<String>,
     pub(crate) selector: BTreeMap<String, String>,
+    #[serde(deserialize_with = "controller_runtime::exact")]
     pub(crate) ports: Vec<ServicePort>,
     pub(crate) publish_not_ready_addresses: bool,
     pub(crate) traffic_distribution: String,

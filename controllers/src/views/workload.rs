@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use controller_runtime::{LabelSelector, ObjectMetadata, ObjectView};
+use controller_runtime::{Interned, LabelSelector, Labels, ObjectMetadata, ObjectView};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -57,7 +57,7 @@ pub(crate) struct TemplateLabels {
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct TemplateMetadata {
-    pub(crate) labels: BTreeMap<String, String>,
+    pub(crate) labels: Interned<Labels>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -161,7 +161,10 @@ pub(crate) struct DeploymentStatus {
     pub(crate) unavailable_replicas: i32,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) terminating_replicas: Option<i32>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[serde(
+        skip_serializing_if = "Vec::is_empty",
+        deserialize_with = "controller_runtime::exact"
+    )]
     pub(crate) conditions: Vec<WorkloadCondition>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) collision_count: Option<i32>,
@@ -213,7 +216,7 @@ pub(crate) mod whole_seconds {
 }
 
 impl ObjectView for ReplicaSet {
-    fn required_labels(&self) -> Option<&controller_runtime::Labels> {
+    fn required_labels(&self) -> Option<&Labels> {
         Some(&self.spec.selector.as_ref()?.match_labels)
     }
 
@@ -230,7 +233,7 @@ impl ObjectView for ReplicaSet {
 }
 
 impl ObjectView for Deployment {
-    fn required_labels(&self) -> Option<&controller_runtime::Labels> {
+    fn required_labels(&self) -> Option<&Labels> {
         Some(&self.spec.selector.as_ref()?.match_labels)
     }
 

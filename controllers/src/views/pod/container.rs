@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use controller_runtime::Internable;
 use jiff::Timestamp;
 use serde::Deserialize;
 
@@ -38,6 +39,16 @@ struct RestartRule {
 #[serde(default)]
 pub(crate) struct ResourceRequirements {
     pub(crate) requests: ResourceList,
+}
+
+impl Internable for ResourceRequirements {
+    fn empty() -> &'static Self {
+        const {
+            &Self {
+                requests: ResourceList::new(),
+            }
+        }
+    }
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Deserialize)]
@@ -93,4 +104,15 @@ pub(crate) struct AppliedResources {
 pub(crate) struct ResizableResources {
     pub(crate) cpu: Option<Box<str>>,
     pub(crate) memory: Option<Box<str>>,
+}
+
+impl Internable for ResizableResources {
+    fn empty() -> &'static Self {
+        const {
+            &Self {
+                cpu: None,
+                memory: None,
+            }
+        }
+    }
 }

@@ -86,7 +86,7 @@ impl TopologySpreadConstraint {
     }
 }
 
-#[derive(Debug, Clone, Default, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Deserialize)]
 #[serde(default)]
 pub(crate) struct PodSchedulingGate {
     pub(crate) name: String,
