@@ -68,6 +68,7 @@ pub(super) struct AgentArgs {
 
 impl AgentArgs {
     pub(super) fn run(self) -> Result<(), Failure> {
+        allocator::return_pages_while_quiet();
         self.serve().map_err(with_fix)
     }
 

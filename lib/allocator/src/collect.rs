@@ -5,6 +5,8 @@
 
 use std::cell::Cell;
 
+use crate::purge;
+
 /// A thread reads the clock after so many allocations. One of sled makes only a few in a minute.
 const ALLOCATIONS: u8 = 8;
 /// A thread that has read it so often in one interval is busy, and reads it as rarely as possible for the rest.
@@ -16,11 +18,6 @@ thread_local! {
     static LEFT: Cell<u8> = const { Cell::new(0) };
     static READINGS: Cell<u16> = const { Cell::new(0) };
     static DUE: Cell<Option<libc::time_t>> = const { Cell::new(None) };
-}
-
-unsafe extern "C" {
-    /// Frees the empty pages of this thread. With `force`, also those that it keeps for reuse, and the kernel gets them at once.
-    safe fn mi_collect(force: bool);
 }
 
 /// Counts an allocation of this thread.
@@ -44,9 +41,13 @@ fn collect_if_due() {
 
     let now = seconds();
 
+    if READINGS.get() == READINGS_OF_BUSY {
+        purge::on_busy(now);
+    }
+
     match DUE.get() {
         Some(due) if now < due => return,
-        Some(_) => mi_collect(true),
+        Some(_) => purge::collect(now),
         None => {}
     }
 

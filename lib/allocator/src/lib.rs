@@ -12,11 +12,14 @@
 #![expect(unsafe_code, reason = "an allocator has no safe interface")]
 
 mod collect;
+mod purge;
 
 use std::alloc::{GlobalAlloc, Layout};
 use std::sync::LazyLock;
 
 use libmimalloc_sys as mi;
+
+pub use purge::return_pages_while_quiet;
 
 /// The size of each block is a multiple of a word, and so is its address.
 const ALIGNED: usize = size_of::<usize>();
