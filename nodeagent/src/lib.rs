@@ -86,6 +86,8 @@ use std::time::Duration;
 
 use ::controller_runtime::panics::retrying;
 use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt as _, StreamExt as _};
 use tokio_util::sync::CancellationToken;
 
 use cgroups::{CgroupDriver, Cgroups};
@@ -234,7 +236,7 @@ async fn run_tasks(
     stop: &CancellationToken,
 ) {
     let port = server.as_ref().map(server::AgentServer::port);
-    let post_hooks = Box::pin(volume_commands::recover(context));
+    let post_hooks = boxed(volume_commands::recover(context));
 
     let serving = async {
         if let Some(server) = server {
@@ -243,39 +245,6 @@ async fn run_tasks(
     };
 
     let (labels, node_labels) = tokio::sync::watch::channel(None);
-
-    let cluster_tasks = async {
-        let node = node::sync::register(context, port).await;
-
-        // The labels let the supervisor begin with the pods of the API, whose admission depends on the gates.
-        gates::refresh(context).await;
-        labels.send_replace(Some(node.metadata.labels.clone().unwrap_or_default()));
-
-        tokio::join!(
-            retrying("node-labels", || node::labels::follow(
-                Arc::clone(context),
-                labels.clone(),
-                stop.clone()
-            )),
-            retrying("node-status", || node::sync::run(
-                Arc::clone(context),
-                node.clone(),
-                port,
-                stop.clone()
-            )),
-            retrying("volume-reclaim", || volumes::reclaim::run(
-                Arc::clone(context),
-                stop.clone()
-            )),
-            retrying("volume-unstage", || Box::pin(volumes::unstage_left(context))),
-            retrying("volume-limits", || Box::pin(
-                registration::csi_node::follow_limits(context)
-            )),
-            retrying("gates", || Box::pin(gates::follow(context))),
-            retrying("resource-slices", || Box::pin(registration::slices::run(context))),
-            Box::pin(registration::discovery::run(context)),
-        );
-    };
 
     // Static pods start while no API server answers.
     let (check_pods, added_pods) = tokio::sync::watch::channel(statics::Pods::new());
@@ -296,43 +265,86 @@ async fn run_tasks(
     };
 
     let device_plugins = context.options.pods_dir.join("device-plugins");
+    let options = &context.options;
 
-    tokio::join!(
-        serving,
+    run_all([
+        boxed(serving),
         post_hooks,
-        cluster_tasks,
-        pod_tasks,
-        retrying("static-pods", || statics::mirror::run(
-            Arc::clone(context),
-            mirrors.clone(),
-            stop.clone()
-        )),
-        retrying("log-rotation", || logs::rotate::run(
-            context.runtime.as_ref(),
-            &context.options.kubelet,
-            pods.clone(),
-            stop.clone()
-        )),
-        retrying("usage", || context
-            .options
-            .metrics
-            .clone()
-            .run_cpu_sampler(stop.clone())),
-        retrying("eviction", || Box::pin(pressure::evict::run(context, pods))),
-        retrying("pushed-images", || Box::pin(context.images.release_pushed())),
-        retrying("cpu-sets", || hardware::cpusets::run(context)),
-        retrying("sandbox-trial", || Box::pin(pod::sandbox_trial::run(context))),
-        context.devices.listen(&device_plugins),
-        retrying("pod-resources", || Box::pin(hardware::pod_resources::serve(
-            context, pods
-        ))),
-        retrying("pods-api", || Box::pin(server::pods_api::serve(context, pods))),
-        retrying("check", || Box::pin(check::socket::serve(
-            context,
-            pods,
-            &check_pods
-        ))),
-    );
+        boxed(run_cluster_tasks(context, port, &labels, stop)),
+        boxed(pod_tasks),
+        retried("static-pods", || {
+            statics::mirror::run(Arc::clone(context), mirrors.clone(), stop.clone())
+        }),
+        retried("log-rotation", || {
+            logs::rotate::run(
+                context.runtime.as_ref(),
+                &options.kubelet,
+                pods.clone(),
+                stop.clone(),
+            )
+        }),
+        retried("usage", || options.metrics.clone().run_cpu_sampler(stop.clone())),
+        retried("eviction", || pressure::evict::run(context, pods)),
+        retried("pushed-images", || context.images.release_pushed()),
+        retried("cpu-sets", || hardware::cpusets::run(context)),
+        retried("sandbox-trial", || pod::sandbox_trial::run(context)),
+        boxed(context.devices.listen(&device_plugins)),
+        retried("pod-resources", || hardware::pod_resources::serve(context, pods)),
+        retried("pods-api", || server::pods_api::serve(context, pods)),
+        retried("check", || check::socket::serve(context, pods, &check_pods)),
+    ])
+    .await;
+}
+
+/// Registers the node, and runs the tasks that need its object.
+async fn run_cluster_tasks(
+    context: &Arc<AgentContext>,
+    port: Option<u16>,
+    labels: &tokio::sync::watch::Sender<Option<node::labels::NodeLabels>>,
+    stop: &CancellationToken,
+) {
+    let node = node::sync::register(context, port).await;
+
+    // The labels let the supervisor begin with the pods of the API, whose admission depends on the gates.
+    gates::refresh(context).await;
+    labels.send_replace(Some(node.metadata.labels.clone().unwrap_or_default()));
+
+    run_all([
+        retried("node-labels", || {
+            node::labels::follow(Arc::clone(context), labels.clone(), stop.clone())
+        }),
+        retried("node-status", || {
+            node::sync::run(Arc::clone(context), node.clone(), port, stop.clone())
+        }),
+        retried("volume-reclaim", || {
+            volumes::reclaim::run(Arc::clone(context), stop.clone())
+        }),
+        retried("volume-unstage", || volumes::unstage_left(context)),
+        retried("volume-limits", || registration::csi_node::follow_limits(context)),
+        retried("gates", || gates::follow(context)),
+        retried("resource-slices", || registration::slices::run(context)),
+        boxed(registration::discovery::run(context)),
+    ])
+    .await;
+}
+
+/// Unlike `join!`, it polls only the tasks that were woken. Each has a stack frame of its own, instead of a common one of 200 KB
+/// that would stay resident in every thread.
+async fn run_all<const COUNT: usize>(tasks: [BoxFuture<'_, ()>; COUNT]) {
+    let mut running: FuturesUnordered<_> = tasks.into_iter().collect();
+    while running.next().await.is_some() {}
+}
+
+/// A task that starts again after each panic.
+fn retried<'a, F>(component: &'static str, start: impl FnMut() -> F + Send + 'a) -> BoxFuture<'a, ()>
+where
+    F: Future<Output: Send> + Send + 'a,
+{
+    boxed(retrying(component, start))
+}
+
+fn boxed<'a>(task: impl Future + Send + 'a) -> BoxFuture<'a, ()> {
+    task.map(drop).boxed()
 }
 
 /// Waits for the runtime and collects what all workers share.
