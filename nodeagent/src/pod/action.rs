@@ -15,6 +15,8 @@ pub enum PodAction {
     },
     /// Stop a sandbox and disconnect it from the network.
     StopSandbox { id: String },
+    /// Stop a sandbox that is no longer needed. If the runtime can delete it with the same request, it does.
+    DiscardSandbox { id: String },
     /// Delete a sandbox and its containers.
     RemoveSandbox { id: String },
     /// Pull the image, create and start a container, and run its postStart hook.

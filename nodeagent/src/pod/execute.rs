@@ -39,10 +39,8 @@ impl PodSync {
         match action {
             PodAction::SetUp => self.set_up().await,
             PodAction::RunSandbox { attempt } => self.run_sandbox(attempt).await,
-            PodAction::StopSandbox { id } => {
-                self.checked("stop sandbox", self.context.runtime.stop_sandbox(id))
-                    .await
-            }
+            PodAction::StopSandbox { id } => self.stop_sandbox(id).await,
+            PodAction::DiscardSandbox { id } => self.discard_sandbox(id).await,
             PodAction::RemoveSandbox { id } => {
                 self.checked("remove sandbox", self.context.runtime.remove_sandbox(id))
                     .await
@@ -321,6 +319,25 @@ impl PodSync {
         }
 
         created
+    }
+
+    async fn stop_sandbox(&self, id: String) -> Result<(), ActionFailed> {
+        self.checked("stop sandbox", self.context.runtime.stop_sandbox(id))
+            .await
+    }
+
+    /// containerd stops each sandbox that it removes, so after a separate stop it would run all CNI plugins twice. CRI does not
+    /// promise that a removal releases the network. A sandbox that cannot be removed must not keep the pod from ending.
+    async fn discard_sandbox(&self, id: String) -> Result<(), ActionFailed> {
+        if self.context.runtime_name == "containerd" {
+            let removal = self.context.runtime.remove_sandbox(id.clone());
+
+            if self.checked("remove sandbox", removal).await.is_ok() {
+                return Ok(());
+            }
+        }
+
+        self.stop_sandbox(id).await
     }
 
     async fn tear_down(&self) -> Result<(), ActionFailed> {

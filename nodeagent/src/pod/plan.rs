@@ -574,10 +574,16 @@ fn plan_stop(view: &PodSyncView<'_>) -> PodSyncPlan {
     let has_ready_sandbox = view.observed.sandboxes.iter().any(|sandbox| sandbox.ready);
 
     if !view.worker_state.torn_down || has_ready_sandbox {
-        let steps = stop_sandboxes(view.observed).chain([PodAction::TearDown]);
+        let mut actions: Vec<PodAction> = if needs_containers(view) {
+            stop_sandboxes(view.observed).collect()
+        } else {
+            discard_sandboxes(view.observed).collect()
+        };
+
+        actions.push(PodAction::TearDown);
 
         return PodSyncPlan {
-            actions: steps.collect(),
+            actions,
             ..PodSyncPlan::default()
         };
     }
@@ -586,6 +592,28 @@ fn plan_stop(view: &PodSyncView<'_>) -> PodSyncPlan {
         stopped: true,
         ..PodSyncPlan::default()
     }
+}
+
+/// Whether a later status or a request for logs may need the stopped containers.
+fn needs_containers(view: &PodSyncView<'_>) -> bool {
+    // The owner of a finalizer reads the exit codes, which the next agent may have to report.
+    let has_finalizer = view.pod.metadata.finalizers.iter().flatten().next().is_some();
+    let object_remains = view.goal == PodGoal::Stop && (has_finalizer || !spec::is_deleting(view.pod));
+
+    // The last status replaces only a container that has exited.
+    let mut containers = view.observed.containers.iter();
+    let all_exited = containers.all(|container| container.state == RuntimeContainerState::Exited);
+
+    object_remains || !all_exited
+}
+
+fn discard_sandboxes(observed: &RuntimePod) -> impl Iterator<Item = PodAction> + '_ {
+    observed
+        .sandboxes
+        .iter()
+        .map(|sandbox| PodAction::DiscardSandbox {
+            id: sandbox.id.clone(),
+        })
 }
 
 fn plan_forget(view: &PodSyncView<'_>) -> PodSyncPlan {

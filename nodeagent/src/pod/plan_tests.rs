@@ -1,6 +1,7 @@
 //! Tests of the planned actions. A case has a situation, what the worker remembers, and the expected actions.
 
 use jiff::SignedDuration;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
 use super::action::PodAction;
 use super::kill::ContainerToKill;
@@ -29,6 +30,7 @@ fn action(action: &PodAction) -> String {
         PodAction::SetUp => "set up".into(),
         PodAction::RunSandbox { attempt } => format!("run sandbox {attempt}"),
         PodAction::StopSandbox { .. } => "stop sandbox".into(),
+        PodAction::DiscardSandbox { .. } => "discard sandbox".into(),
         PodAction::RemoveSandbox { .. } => "remove sandbox".into(),
         PodAction::Start { name, attempt, .. } => match attempt {
             Some(attempt) => format!("start {name} as attempt {attempt}"),
@@ -664,8 +666,40 @@ fn stopping() {
 }
 
 #[test]
+fn a_deleted_pod_loses_its_sandbox_unless_its_status_needs_the_containers() {
+    let check = |containers: &str, finalizers: &[&str], expected: &str| {
+        let text = format!("policy Always, main a | sandbox ready | {containers}");
+        let mut deleted = situation(&text, "");
+        deleted.pod.metadata.deletion_timestamp = Some(Time(now()));
+        deleted.pod.metadata.finalizers = Some(finalizers.iter().map(ToString::to_string).collect());
+
+        let plan = plan(&PodSyncView {
+            pod: &deleted.pod,
+            observed: &deleted.observed,
+            worker_state: &deleted.worker_state,
+            goal: PodGoal::Stop,
+            now: now(),
+        });
+
+        assert_eq!(print(&plan), expected, "{containers} {finalizers:?}");
+    };
+
+    let tracking = "batch.kubernetes.io/job-tracking";
+    check("a0 running", &[], "kill a");
+    check("a0 exited with 0 1s ago", &[], "discard sandbox, tear down");
+    check("a0 exited with 0 1s ago", &[tracking], "stop sandbox, tear down");
+    check("a0 created", &[], "stop sandbox, tear down");
+}
+
+#[test]
 fn removing_all_traces() {
     check_forget("policy Always, main a | sandbox ready | a0 running", "", "kill a");
+
+    check_forget(
+        "policy Always, main a | sandbox ready | a0 exited with 143 1s ago",
+        "",
+        "discard sandbox, tear down",
+    );
 
     check_forget(
         "policy Always, main a | sandbox dead | a0 exited with 143 1s ago",

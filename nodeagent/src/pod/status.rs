@@ -335,6 +335,15 @@ fn container_status(
         return old.clone();
     }
 
+    // The containers of a deleted pod are removed before its last status.
+    if view.ending
+        && latest.is_none()
+        && let Some(old) = old
+        && is_terminated(old)
+    {
+        return old.clone();
+    }
+
     let mut status = match latest {
         Some(latest) => observed_status(view, container, latest, old),
         None => unobserved_status(view, role, container, old, has_init),

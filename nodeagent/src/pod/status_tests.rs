@@ -645,3 +645,46 @@ fn readiness_needs_a_result_for_this_container_and_outlives_the_agent() {
         &ready
     ));
 }
+
+#[test]
+fn the_removal_of_its_containers_does_not_change_how_a_pod_has_ended() {
+    let text = "policy Always, main a | sandbox ready | a0 exited with 1 9s ago, a1 exited with 0 1s ago";
+    let mut ended = situation(text, "");
+
+    let waiting = ContainerWaiting {
+        reason: "CrashLoopBackOff".into(),
+        message: String::new(),
+    };
+
+    ended.worker_state.waiting.insert("a".into(), waiting);
+
+    let inputs = super::status::PodStatusInputs {
+        pod: &ended.pod,
+        old: &PodStatus::default(),
+        observed: &ended.observed,
+        worker_state: &ended.worker_state,
+        node_ips: &[],
+        runtime_name: "fake",
+        forced: None,
+        refused: false,
+        ending: true,
+        stopped: false,
+        now: Timestamp::UNIX_EPOCH,
+    };
+
+    let before = super::status::status(&inputs);
+    assert_eq!(containers(&before), "a attempt 1 exit 0 after 1");
+
+    for stopped in [false, true] {
+        let after = super::status::status(&super::status::PodStatusInputs {
+            old: &before,
+            observed: &Default::default(),
+            stopped,
+            ..inputs
+        });
+
+        assert_eq!(after.container_statuses, before.container_statuses);
+        assert_eq!(after.phase.as_deref(), Some("Succeeded"));
+        assert_eq!(after.pod_ips, before.pod_ips);
+    }
+}

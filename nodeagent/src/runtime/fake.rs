@@ -48,6 +48,10 @@ struct FakeRuntimeState {
     status: api::StatusResponse,
     /// The handler of the newest sandbox.
     handler: String,
+    /// The name that the runtime reports instead of `fake`.
+    name: Option<String>,
+    /// How many of the next removals of sandboxes fail.
+    failing_removals: u32,
 }
 
 struct FakeContainer {
@@ -77,6 +81,16 @@ impl FakeRuntime {
     /// Makes an image available to pulls with this password. An empty one stands for pulls without credentials.
     pub fn publish(&self, image: &str, password: &str) {
         self.lock().registry.insert(image.to_owned(), password.to_owned());
+    }
+
+    /// Makes the runtime report this name.
+    pub fn rename(&self, name: &str) {
+        self.lock().name = Some(name.to_owned());
+    }
+
+    /// Makes the next removal of a sandbox fail.
+    pub fn fail_one_removal(&self) {
+        self.lock().failing_removals += 1;
     }
 
     /// Ends the newest running container of this name.
@@ -306,9 +320,9 @@ fn unimplemented(what: &str) -> RuntimeError {
 
 impl ContainerRuntime for FakeRuntime {
     fn version(&self) -> RuntimeFuture<'_, api::VersionResponse> {
-        self.apply(|_| {
+        self.apply(|state| {
             Ok(api::VersionResponse {
-                runtime_name: "fake".into(),
+                runtime_name: state.name.as_deref().unwrap_or("fake").into(),
                 runtime_version: "1".into(),
                 ..Default::default()
             })
@@ -411,6 +425,16 @@ impl ContainerRuntime for FakeRuntime {
     fn remove_sandbox(&self, id: String) -> RuntimeFuture<'_, ()> {
         self.apply(|state| {
             state.calls.push("remove sandbox".into());
+
+            if state.failing_removals > 0 {
+                state.failing_removals -= 1;
+
+                return Err(RuntimeError {
+                    code: tonic::Code::Unknown,
+                    message: "an injected fault".into(),
+                });
+            }
+
             state.sandboxes.remove(&id);
             state.containers.retain(|_, held| held.sandbox != id);
             Ok(())

@@ -252,6 +252,38 @@ fn a_pod_starts_restarts_and_is_deleted() {
     });
 }
 
+/// containerd runs all CNI plugins for each stop and each removal of a sandbox.
+#[test]
+fn containerd_gets_one_request_for_the_sandbox_of_a_deleted_pod() {
+    single_threaded().block_on(async {
+        let bench = Bench::new();
+        bench.runtime.rename("containerd");
+        let agent = bench.start();
+
+        let calls_of_deletion = async |name: &str| {
+            bench.api.put(PODS, pod(name, "Always", &["a"]));
+            bench.until(name, "the pod is ready", is_ready).await;
+            bench.runtime.take_calls();
+
+            bench.api.delete(&format!("{PODS}/{name}"), 7);
+            bench.until(name, "the pod is deleted", Value::is_null).await;
+            bench.until_dump("").await;
+            bench.runtime.take_calls().join(", ")
+        };
+
+        assert_eq!(calls_of_deletion("web").await, "stop a within 7s, remove sandbox");
+
+        bench.runtime.fail_one_removal();
+
+        assert_eq!(
+            calls_of_deletion("busy").await,
+            "stop a within 7s, remove sandbox, stop sandbox, remove sandbox"
+        );
+
+        agent.stop().await;
+    });
+}
+
 #[test]
 fn a_restarted_agent_leaves_containers_alone() {
     single_threaded().block_on(async {

@@ -36,6 +36,17 @@ pub(super) fn check(view: &PodSyncView<'_>, plan: &PodSyncPlan) {
                     "volumes are unmounted only after all containers have stopped"
                 );
             }
+            PodAction::DiscardSandbox { .. } => {
+                assert!(
+                    view.goal == PodGoal::Forget || spec::is_deleting(view.pod),
+                    "a pod keeps its containers until it is deleted"
+                );
+
+                assert!(
+                    !is_running,
+                    "a sandbox is discarded only after all containers have stopped"
+                );
+            }
             PodAction::RemoveDirectories => {
                 assert!(
                     view.goal == PodGoal::Forget,
