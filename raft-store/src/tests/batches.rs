@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use mvcc::{Key, Revision, StoredObject, Transaction, WriteOperation};
+use mvcc::{Key, Revision, StoredObject, Transaction, WriteOperation, WriteOrigin};
 use tokio::time::{Instant, sleep};
 
 use super::fixture::{Computer, applied, object, put};
@@ -59,6 +59,33 @@ async fn renewals_share_a_sync_and_delay_no_other_write() {
     );
 }
 
+/// The renewals of 5,000 nodes arrive two milliseconds apart.
+#[tokio::test(start_paused = true)]
+async fn nodes_share_syncs_in_a_store_that_is_never_quiet() {
+    let computer = Computer::default();
+    let store = computer.boot().await;
+
+    let of_node = |number: u32| {
+        let origin = WriteOrigin {
+            time_us: 0,
+            user: format!("system:node:n{number}").into(),
+            client: "kubelet".into(),
+            request: "update".into(),
+        };
+
+        Transaction {
+            origin: Some(origin.into()),
+            ..renewal(&format!("n{number}"))
+        }
+    };
+
+    let (syncs, _) = in_turn(&computer, &store, (0..200).map(of_node).collect()).await;
+    assert!(syncs <= 20, "{syncs}");
+
+    let (syncs, took) = in_turn(&computer, &store, vec![of_node(0), put("c", "v")]).await;
+    assert!(syncs == 1 && took < 5 * MILLISECOND, "{syncs} in {took:?}");
+}
+
 struct VirtualClock(Instant);
 
 impl Clock for VirtualClock {
@@ -85,13 +112,15 @@ async fn a_compaction_for_age_shares_the_next_sync_or_takes_its_own() {
 
     let before = computer.disk.commits();
 
-    for _ in 0..80 {
+    // The interval of a cluster of one host.
+    for _ in 0..30 {
+        sleep(50 * SECOND).await;
         in_turn(&computer, &store, vec![renewal("a")]).await;
     }
 
     assert!(store.oldest() > Revision(10), "{}", store.oldest());
-    assert_eq!(computer.disk.commits() - before, 80);
-    sleep(720 * SECOND).await;
+    assert_eq!(computer.disk.commits() - before, 30);
+    sleep(900 * SECOND).await;
     assert_eq!(store.oldest(), store.revision());
 }
 

@@ -116,6 +116,53 @@ fn a_sample_covers_all_zones_and_the_search_reaches_every_node() {
     );
 }
 
+/// The number of nodes that are examined for a pod, in a cluster in which only every `rarity`th node has room.
+fn examined(nodes: usize, rarity: usize, profile: SchedulerProfile, spec: Value) -> usize {
+    let mut snapshot = SchedulerSnapshot::default();
+
+    for number in 0..nodes {
+        let change = json!({ "spec": { "unschedulable": number % rarity != 0 } });
+        snapshot.put_node(node(&format!("{number:04}"), change));
+    }
+
+    let pod = pod("w", spec);
+    let profile = Arc::new(profile);
+    let mut equivalence_cache = EquivalenceCache::default();
+    result_with(&mut equivalence_cache, &profile, &pod, &snapshot);
+
+    let rows = &mut equivalence_cache.class(&pod, &profile, &snapshot).rows;
+    (0..nodes).filter(|slot| rows.of(*slot).filter.is_some()).count()
+}
+
+#[test]
+fn the_sample_for_a_pod_without_preferences_does_not_grow_with_the_cluster() {
+    let usual = SchedulerProfile::default;
+    assert_eq!(examined(300, 1, usual(), json!({})), 144);
+    assert_eq!(examined(500, 1, usual(), json!({})), 200);
+    assert_eq!(examined(5000, 1, usual(), json!({})), 200);
+    assert_eq!(
+        examined(1000, 4, usual(), json!({})),
+        1000,
+        "suitable nodes are rare"
+    );
+
+    let term = json!({ "weight": 1, "preference": { "matchExpressions": [{ "key": "gpu", "operator": "Exists" }] } });
+    let affinity = json!({ "nodeAffinity": { "preferredDuringSchedulingIgnoredDuringExecution": [term] } });
+    assert_eq!(examined(1000, 1, usual(), json!({ "affinity": affinity })), 420);
+
+    let packing = SchedulerProfile {
+        shape: vec![(0, 0), (100, 100)],
+        ..usual()
+    };
+    assert_eq!(examined(1000, 1, packing, json!({})), 420);
+
+    let half = SchedulerProfile {
+        sample_percent: 50,
+        ..usual()
+    };
+    assert_eq!(examined(1000, 1, half, json!({})), 500);
+}
+
 #[test]
 fn the_endpoints_of_a_service_are_spread() {
     let mut snapshot = SchedulerSnapshot::default();
