@@ -92,6 +92,8 @@ shows '*no rotation is in progress*' ca --status
 
 # The key that signs tokens.
 requested=$(kubectl create token default) stored=$(kept token) mounted=$(in_pod token)
+# These are the beginnings of headers with the algorithms RS256 and ES256.
+[[ $requested == eyJhbGciOiJSUzI1NiIs* && $mounted == eyJhbGciOiJFUzI1NiIs* ]]
 shows '*old, signs*new, trusted*' ends 0 key --trust-only
 [ "$(published)" = 2 ]
 cmp first/service-account.key server-0/server/pki/service-account.key
