@@ -1,7 +1,10 @@
 //! Which writes the controllers for nodes make, from which evidence, and what they report.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use controller_runtime::LeasePace;
 use json_tree::{Value, json};
 
 use super::spy::{Spy, only, refusal};
@@ -21,6 +24,14 @@ fn renew(api: &FakeApi, node: &str, time: &str) {
 
 fn readiness(api: &FakeApi, node: &str) -> Value {
     api.get("nodes", node)["status"]["conditions"][0]["status"].clone()
+}
+
+fn lifecycle_passes(spy: &Spy) -> usize {
+    let page = spy.metrics.page();
+    let prefix = "workqueue_work_duration_seconds_count{name=\"node_lifecycle_controller\"} ";
+    let count = page.lines().find_map(|line| line.strip_prefix(prefix));
+
+    count.unwrap().parse().unwrap()
 }
 
 /// Registers a ready node with the taint that admission gives it.
@@ -100,15 +111,7 @@ async fn the_work_for_a_failed_node_does_not_grow_with_the_failed_nodes() {
     }
 
     pass(1).await;
-    let page = spy.metrics.page();
-    let prefix = "workqueue_work_duration_seconds_count{name=\"node_lifecycle_controller\"} ";
-
-    let passes: usize = page
-        .lines()
-        .find_map(|line| line.strip_prefix(prefix))
-        .unwrap()
-        .parse()
-        .unwrap();
+    let passes = lifecycle_passes(&spy);
 
     // A pass over all failed nodes for each failure would add 30 for each node.
     assert!(passes < 12 * NODES, "{passes}");
@@ -352,6 +355,78 @@ async fn a_range_stays_reserved_after_a_failed_write_and_a_node_without_one_wait
     add_node(&api, "d");
     pass(1).await;
     assert_eq!(range("d"), "10.0.0.0/25");
+}
+
+#[tokio::test(start_paused = true)]
+async fn most_renewals_of_a_ready_node_cost_no_pass_and_the_last_one_begins_its_grace_period() {
+    let api = FakeApi::new();
+    report(&api, "n", "True", PAST);
+    renew(&api, "n", PAST);
+
+    // The fake ignores selectors, so the Lease of the controllers would count as that of a node.
+    let mut options = only(&[NodeLifecycle]);
+    options.is_elected = true;
+    let spy = Spy::lead(&api, options);
+    pass(5).await;
+    let before = lifecycle_passes(&spy);
+
+    for second in 10..40 {
+        pass(10).await;
+        renew(&api, "n", &format!("2001-01-01T00:00:{second}Z"));
+    }
+
+    let passes = lifecycle_passes(&spy) - before;
+    assert!(passes <= 10, "{passes} passes for 30 renewals");
+
+    pass(39).await;
+    assert_eq!(readiness(&api, "n"), "True");
+    pass(2).await;
+    assert_eq!(readiness(&api, "n"), "Unknown");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_longer_lease_extends_the_grace_period_only_for_the_node_of_this_process() {
+    let api = FakeApi::new();
+
+    for name in ["own", "other"] {
+        report(&api, name, "True", PAST);
+        renew(&api, name, PAST);
+        api.merge("leases", name, json!({ "spec": { "leaseDurationSeconds": 90 } }));
+    }
+
+    let mut options = only(&[NodeLifecycle]);
+    options.lease_pace = LeasePace::of_host("own".to_owned(), || true);
+    let _spy = Spy::lead(&api, options);
+
+    pass(41).await;
+    assert_eq!(readiness(&api, "other"), "Unknown");
+    api.delete("leases", "own");
+    pass(48).await;
+    assert_eq!(readiness(&api, "own"), "True");
+    pass(2).await;
+    assert_eq!(readiness(&api, "own"), "Unknown");
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_only_host_renews_once_a_minute_until_another_one_joins() {
+    const LEASE: &str = "kube-controller-manager";
+    let api = FakeApi::new();
+    let is_alone = Arc::new(AtomicBool::new(true));
+    let asked = Arc::clone(&is_alone);
+
+    let mut options = only(&[]);
+    options.lease_pace = LeasePace::of_host("own".to_owned(), move || asked.load(Ordering::Relaxed));
+    let spy = Spy::lead(&api, options);
+    let duration = || api.get("leases", LEASE)["spec"]["leaseDurationSeconds"].clone();
+
+    pass(600).await;
+    let renewals = spy.writes(LEASE).len();
+    assert!((9..=11).contains(&renewals), "{renewals}");
+    assert_eq!(duration(), 65);
+
+    is_alone.store(false, Ordering::Relaxed);
+    pass(12).await;
+    assert_eq!(duration(), 15);
 }
 
 #[tokio::test(start_paused = true)]
