@@ -67,6 +67,18 @@ pub fn all(pod: &Pod, observed: &RuntimePod) -> Vec<ContainerToKill> {
     observed.running().map(stop).collect()
 }
 
+/// Whether stopping all containers takes no longer than the next exit. A preStop hook may outlast its container.
+pub fn finishes_with_next_exit(pod: &Pod, observed: &RuntimePod) -> bool {
+    let has_hook = |running: &ObservedContainer| {
+        spec::container(pod, &running.name).is_some_and(|(_, container)| {
+            let lifecycle = container.lifecycle.as_ref();
+            lifecycle.is_some_and(|lifecycle| lifecycle.pre_stop.is_some())
+        })
+    };
+
+    observed.running().count() <= 1 && !observed.running().any(has_hook)
+}
+
 /// Returns the ids of the running containers that end before this one.
 fn predecessors(pod: &Pod, observed: &RuntimePod, container: &ObservedContainer) -> Vec<String> {
     let inits = spec::init_containers(pod);
@@ -118,7 +130,30 @@ pub fn grace(pod: &Pod, container: Option<&Spec>, cause: KillReason) -> SignedDu
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::pod::situation::situation;
     use json_tree::json;
+
+    #[test]
+    fn only_the_last_exit_without_a_hook_finishes_the_stop() {
+        let check = |containers: &str, has_hook: bool, expected: bool| {
+            let text = format!("policy Always, main a, main b | sandbox ready | {containers}");
+            let mut stopping = situation(&text, "");
+
+            if has_hook {
+                let hook = json_tree::from_value(json!({"preStop": {"sleep": {"seconds": 30}}}));
+                let spec = stopping.pod.spec.as_mut().expect("a specification");
+                spec.containers[0].lifecycle = Some(hook.expect("a lifecycle"));
+            }
+
+            let found = finishes_with_next_exit(&stopping.pod, &stopping.observed);
+            assert_eq!(found, expected, "{containers}, hook: {has_hook}");
+        };
+
+        check("a0 running, b0 running", false, false);
+        check("a0 running, b0 exited with 0 1s ago", false, true);
+        check("a0 running, b0 exited with 0 1s ago", true, false);
+        check("a0 exited with 0 1s ago, b0 exited with 0 1s ago", true, true);
+    }
 
     /// The grace period of the deletion counts most, then that of the probe, then that of the pod.
     #[test]

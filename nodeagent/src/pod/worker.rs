@@ -24,7 +24,7 @@ use super::pod_sync::{ActionFailed, PodSync, WorkerUpdate, std_duration};
 use super::refresh::VolumeRefresher;
 use super::report::{self, PodStatusReport};
 use super::worker_state::{self, WorkerState};
-use super::{execute, reset, resize, status};
+use super::{execute, kill, reset, resize, status};
 use crate::context::AgentContext;
 use crate::events::EventType;
 use crate::hardware;
@@ -298,7 +298,7 @@ impl PodWorker {
                 WakeReason::Desired => {}
                 WakeReason::Verdict(verdict) => self.on_verdict(verdict),
                 WakeReason::Update(update) => stale |= self.on_update(update),
-                WakeReason::Runtime => stale = true,
+                WakeReason::Runtime => stale |= !self.is_stop_about_to_finish(),
                 WakeReason::Time => {
                     if tokio::time::Instant::now() >= resync {
                         resync = tokio::time::Instant::now() + RESYNC;
@@ -324,6 +324,17 @@ impl PodWorker {
                 stale |= self.on_update(update);
             }
         }
+    }
+
+    /// Whether an event of the runtime can wait for the observation after the sync. Each end of a container or a sandbox causes
+    /// several, and containerd goes through all containers of the node for each observation.
+    fn is_stop_about_to_finish(&self) -> bool {
+        let is_stopping = self
+            .active_sync
+            .as_ref()
+            .is_some_and(|active_sync| active_sync.goal != PodGoal::Run);
+
+        is_stopping && kill::finishes_with_next_exit(&self.desired.borrow().pod, &self.observed)
     }
 
     /// Returns whether to observe the runtime. A started container is reported at once, not only at the end of the sync.
