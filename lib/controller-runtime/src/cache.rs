@@ -28,8 +28,8 @@ use crate::client::Client;
 use crate::decoded::DecodeCache;
 use crate::listeners::{CacheListener, CacheListeners};
 use crate::metadata::{Labels, ObjectKey, position};
-use crate::object::{ReflectedObject, decode, typed};
-use crate::reflector::{OBJECTS_A_TURN, ReflectorEvent, UnreadableObjects, WatchSource, follow, follow_from};
+use crate::object::{ReflectedObject, UnreadableObjects, decode, typed};
+use crate::reflector::{OBJECTS_A_TURN, ReflectorEvent, WatchSource, follow, follow_from};
 
 static VISITED: AtomicU64 = AtomicU64::new(0);
 

@@ -10,8 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use tokio::sync::{OnceCell, Semaphore};
 
 use crate::json;
-use crate::object::{DecodeFn, ReflectedObject};
-use crate::reflector::ListedObjects;
+use crate::object::{DecodeFn, ListedObjects, ReflectedObject};
 
 /// The versions that the caches of one collection of one server have decoded. Clones share them.
 #[derive(Debug, Clone, Default)]

@@ -1,6 +1,7 @@
 //! What the reflector and the cache need to know of an object, whatever its type.
 
 use std::any::Any;
+use std::collections::BTreeMap;
 use std::ops::Deref;
 use std::sync::Arc;
 
@@ -125,6 +126,18 @@ impl<K: k8s_openapi::Metadata<Ty = ObjectMeta> + Send + Sync + 'static> Reflecte
     fn groups(&self) -> Vec<String> {
         Vec::new()
     }
+}
+
+/// The uids of the objects that exist and cannot be decoded.
+pub(crate) type UnreadableObjects = BTreeMap<ObjectKey, String>;
+
+/// The objects of a list.
+#[derive(Clone, Default)]
+pub(crate) struct ListedObjects {
+    pub(crate) resource_version: String,
+    pub(crate) is_lean: bool,
+    pub(crate) objects: Vec<Arc<dyn ReflectedObject>>,
+    pub(crate) unreadable: UnreadableObjects,
 }
 
 /// Decodes the object at the start of a text.

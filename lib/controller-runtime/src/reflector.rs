@@ -6,7 +6,6 @@
 //!
 //! Upstream: `k8s.io/client-go/tools/cache`.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,7 +23,7 @@ use crate::decoded::{DecodedVersions, FirstList};
 use crate::items::ListSplitter;
 use crate::lines::{LineSplitter, next_piece};
 use crate::metadata::{ObjectKey, position};
-use crate::object::{DecodeFn, ReflectedObject};
+use crate::object::{DecodeFn, ListedObjects, ReflectedObject, UnreadableObjects};
 use crate::resource::ResourceType;
 use crate::{failure, json};
 
@@ -143,9 +142,6 @@ impl WatchSource {
     }
 }
 
-/// The uids of the objects that exist and cannot be decoded.
-pub(crate) type UnreadableObjects = BTreeMap<ObjectKey, String>;
-
 /// A change of the followed collection.
 pub(crate) enum ReflectorEvent {
     /// The whole collection at a position: the first list, and each later one.
@@ -225,15 +221,6 @@ struct Decoder {
     is_lean: bool,
     /// The objects that were logged as unreadable and have not been readable since.
     reported: UnreadableObjects,
-}
-
-/// The objects of a list.
-#[derive(Clone, Default)]
-pub(crate) struct ListedObjects {
-    resource_version: String,
-    is_lean: bool,
-    objects: Vec<Arc<dyn ReflectedObject>>,
-    unreadable: UnreadableObjects,
 }
 
 /// The fields that can be read in any object.
@@ -601,7 +588,7 @@ fn managed_fields_from_the_network_are_decoded_only_on_request() {
         assert_eq!(map.metadata.managed_fields.is_some(), is_kept);
 
         assert_eq!(
-            (map.key().name.as_str(), map.data.as_ref().map(BTreeMap::len)),
+            (map.key().name.as_str(), map.data.as_ref().map(|data| data.len())),
             ("a", Some(1))
         );
     }

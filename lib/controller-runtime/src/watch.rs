@@ -14,8 +14,8 @@ use serde::de::DeserializeOwned;
 
 use crate::client::Client;
 use crate::metadata::ObjectKey;
-use crate::object::{ReflectedObject, TypedObject, decode, typed};
-use crate::reflector::{ReflectorEvent, UnreadableObjects, WatchSource, follow};
+use crate::object::{ReflectedObject, TypedObject, UnreadableObjects, decode, typed};
+use crate::reflector::{ReflectorEvent, WatchSource, follow};
 
 /// A change of a followed collection.
 #[derive(Debug, Clone, PartialEq)]
