@@ -21,6 +21,7 @@ const MIRRORS: [(&str, &[&str]); 6] = [
             "decoded_pods",
             "described",
             "gated",
+            "late_start",
             "lease",
             "resources",
             "uptime",
