@@ -202,7 +202,19 @@ fn start_mirror(
         .on_change(move |change| service_queue.add(change.latest().metadata().key()));
 
     let endpoints_queue = queue.clone();
-    endpoints.on_change(move |change| endpoints_queue.add(change.latest().metadata().key()));
+    let services = caches.services.clone();
+
+    endpoints.on_change(move |change| {
+        let key = change.latest().metadata().key();
+
+        // The Endpoints of a Service with a selector change with its pods, and are never mirrored.
+        if services
+            .get(&key)
+            .is_none_or(|service| service.spec.selector.is_empty())
+        {
+            endpoints_queue.add(key);
+        }
+    });
 
     let slice_queue = queue.clone();
 

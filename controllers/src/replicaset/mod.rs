@@ -93,6 +93,12 @@ pub(crate) fn start(
     let owners = sets.clone();
 
     pods.on_later_change(move |change| {
+        if let (Some(old), Some(new)) = (change.old, change.new)
+            && plan::counts_alike(old, new)
+        {
+            return;
+        }
+
         for key in owners_of(change, &kind.resource.kind, &owners, |set| selector(set)) {
             pod_queue.add(key);
         }

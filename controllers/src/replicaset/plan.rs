@@ -58,6 +58,18 @@ enum PhaseRank {
     Running,
 }
 
+/// Whether two versions of a pod give a set the same number of pods and the same status. Most changes do, such as the binding and
+/// the start of containers.
+pub(crate) fn counts_alike(old: &Pod, new: &Pod) -> bool {
+    old.metadata.uid == new.metadata.uid
+        && old.metadata.deleting() == new.metadata.deleting()
+        && old.terminal() == new.terminal()
+        && old.ready() == new.ready()
+        && old.ready_since() == new.ready_since()
+        && old.labels() == new.labels()
+        && old.metadata.owner_references == new.metadata.owner_references
+}
+
 /// The step towards `spec.replicas`, if one is needed.
 pub(crate) fn plan(view: &ReplicaSetView<'_>) -> Option<ReplicaSetAction> {
     let have = view.active.len();
@@ -355,6 +367,15 @@ mod tests {
         );
 
         assert_eq!(wake_at(&view), Some(Timestamp::from_second(2100).unwrap()));
+    }
+
+    #[test]
+    fn only_a_change_that_is_counted_concerns_the_set() {
+        let old = pod("a pending unscheduled", 0);
+
+        assert!(counts_alike(&old, &pod("a restarts=1", 0)));
+        assert!(!counts_alike(&old, &pod("a ready", 0)));
+        assert!(!counts_alike(&old, &pod("b pending unscheduled", 0)));
     }
 
     #[test]
