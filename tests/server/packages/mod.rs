@@ -256,10 +256,19 @@ fn check_lists(packages: &Packages) -> Result<()> {
 
 #[test]
 fn a_release_has_verified_programs_and_a_signature_that_an_upgrade_checks() -> Result<()> {
-    let output = Command::new("sh")
-        .arg("-x")
-        .arg("tests/server/packages/publishing.sh")
-        .arg(kontiki()?)
+    let script = ["-x", "tests/server/packages/publishing.sh"];
+
+    succeeds(Command::new("sh").args(script).arg(kontiki()?))
+}
+
+#[test]
+fn functions_are_linked_in_the_order_of_their_first_calls() -> Result<()> {
+    succeeds(Command::new("bash").args(["-x", "tests/scripts/order.sh"]))
+}
+
+/// Runs a script in the repository.
+fn succeeds(script: &mut Command) -> Result<()> {
+    let output = script
         .current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join(".."))
         .stdin(Stdio::null())
         .output()?;
