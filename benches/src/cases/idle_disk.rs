@@ -18,7 +18,7 @@ pub(super) const ROWS: [&str; 2] = ["idle_disk", "idle_disk_process"];
 const SETTLE: Duration = Duration::from_secs(135);
 /// The longest interval of an idle node, which is that of its status.
 const WATCHED: Duration = Duration::from_secs(300);
-/// Replaces both times with `--quick`: one interval of the leases.
+/// Replaces both times with `--quick`. The node may write nothing in that time.
 const QUICK: Duration = Duration::from_secs(10);
 const PODS: usize = 3;
 /// The history and the eviction of pods need free space.
