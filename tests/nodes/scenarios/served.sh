@@ -85,7 +85,7 @@ done
 kubectl patch ingress taken --subresource status --type merge -p 'status: {loadBalancer: {ingress: [{ip: 192.0.2.1}]}}' >/dev/null
 shows '' field ingress/taken .metadata.annotations
 
-on agent-0 sh -c "mkdir -p $ROOT && mount -t tmpfs -o size=8m full $ROOT && fallocate -l 8m $ROOT/filler"
+on agent-0 sh -c "mkdir -p $ROOT && mount -t tmpfs -o size=8m full $ROOT && touch $ROOT/.kontiki-new && fallocate -l 8m $ROOT/filler"
 pool nonsense
 named NodeDiskFull node/agent-0 'degraded the disk of node agent-0 for volumes is nearly full*'
 named LoadBalancerPoolInvalid configmap/kube-system/load-balancer 'degraded*nonsense*'

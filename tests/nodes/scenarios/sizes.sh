@@ -20,8 +20,10 @@ metric() {
 copy() { echo "$ROOT/$(field "pvc/$1" .spec.volumeName)_first"; }
 devices() { grep -ls "$1" /sys/block/loop*/loop/backing_file | wc -l; }
 holes() { on server-0 stat -c '%s %b' "$1" | awk '{ print ($1 > $2 * 512 ? $1 - $2 * 512 : 0) }'; }
+# The running node may record the empty mount point first, so the disk needs the consent.
 plug() {
     on server-0 sh -ec "mkdir -p $ROOT; loop=\$(losetup --find --show --sector-size $sector $FOLDER/disk); mount \$loop $ROOT; losetup -d \$loop"
+    on server-0 touch $ROOT/.kontiki-new
 }
 
 IFS=- read -r kind sector <<<"${KONTIKI_TEST_DISK:-xfs-4096}"
