@@ -11,7 +11,10 @@ jobs:
   # Builds the packages and images for amd64 and arm64. A newer system would need a newer glibc than RHEL 9 has.
   package:
     runs-on: ubuntu-24.04
-    container: rust:1-bookworm
+    container:
+      image: rust:1-bookworm
+      # The build runs a node, to order the functions of the program.
+      options: --privileged
     env:
       # The checkout belongs to another user than root.
       GIT_CONFIG_COUNT: "1"
@@ -21,8 +24,6 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      # The build runs a node to order the functions of the program.
-      - run: sh .ci/deps node
       - run: ./x package
       - uses: actions/upload-artifact@v4
         with:
