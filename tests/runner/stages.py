@@ -420,6 +420,11 @@ MANUAL = Stage(
             ],
         ),
         Part(
+            'optimize',
+            shows='the optimized build records a profile and uses it, or warns',
+            steps=[Needs(root('the benchmarks need root'), install('profile'), run('tests/scripts/optimize.sh'))],
+        ),
+        Part(
             'container',
             shows='the node image in Docker: restarts, new addresses, and three servers with Compose',
             steps=[
