@@ -29,6 +29,18 @@ const SHARED: [(&str, &str); 4] = [
     ("kontiki agent", "kontiki agent"),
 ];
 
+/// A command, and another one whose table describes the flags that both have.
+const SIMILAR: [(&str, &str); 8] = [
+    ("kontiki agent", "kontiki server"),
+    ("kontiki controllers", "kontiki server"),
+    ("kontiki dev", "kontiki server"),
+    ("kontiki proxy", "kontiki server"),
+    ("kontiki install witness", "kontiki witness"),
+    ("kontiki local start", "kontiki local create"),
+    ("kontiki cert rotate-token-key", "kontiki cert rotate-ca"),
+    ("kontiki upgrade rollback", "kontiki upgrade apply"),
+];
+
 const SELECTION: &str = "Flags that select a cluster";
 /// A flag that so many commands have, with the same text, is described once.
 const COMMON_FROM: usize = 8;
@@ -173,6 +185,10 @@ impl Help {
         )
     }
 
+    fn is_configurable(&self) -> bool {
+        CONFIGURABLE.contains(&self.name.as_str())
+    }
+
     /// All commands below this one, each before its own subcommands.
     fn descendants(&self) -> Vec<&Self> {
         self.commands
@@ -217,14 +233,15 @@ impl Flag {
         }
     }
 
+    /// The long name of a flag, or the placeholder of a positional argument.
+    fn name(&self) -> &str {
+        let mut words = self.syntax.split([' ', '[']);
+        words.find(|word| word.starts_with("--")).unwrap_or(&self.syntax)
+    }
+
     /// The variable that the help names, or for a configurable command the one that is named after the flag.
     fn variable(&self, is_configurable: bool) -> String {
-        let long = self
-            .syntax
-            .split([' ', '['])
-            .find_map(|word| word.strip_prefix("--"));
-
-        match long {
+        match self.name().strip_prefix("--") {
             Some(long) if is_configurable && self.variable.is_empty() => {
                 format!("KONTIKI_{}", long.replace('-', "_").to_uppercase())
             }
@@ -314,23 +331,49 @@ fn page(root: &Help) -> String {
             }
         }
 
-        let named = flags.extract_if(.., |flag| common.contains(flag));
+        let named: Vec<Flag> = flags.extract_if(.., |flag| common.contains(flag)).collect();
+        let similar = take_flags_of_similar(command, &commands, &mut flags);
 
-        let names: Vec<_> = named
-            .filter_map(|flag| flag.syntax.split([' ', ',']).next().map(str::to_owned))
-            .collect();
-
-        parts.push(tables(&flags, CONFIGURABLE.contains(&command.name.as_str())));
-
-        if !names.is_empty() {
-            parts.push(format!(
-                "\n[Common flags](#common-flags): `{}`\n",
-                names.join("`, `")
-            ));
-        }
+        parts.push(tables(&flags, command.is_configurable()));
+        parts.push(similar);
+        parts.push(list_of_names("[Common flags](#common-flags)", &named));
     }
 
     parts.concat()
+}
+
+/// Removes the flags that a similar command describes, and returns the paragraph that refers to them.
+fn take_flags_of_similar(command: &Help, commands: &[&Help], flags: &mut Vec<Flag>) -> String {
+    let Some((_, name)) = SIMILAR.iter().find(|(name, _)| *name == command.name) else {
+        return String::new();
+    };
+
+    let similar = commands.iter().find(|other| other.name == *name).expect(name);
+    let has_same_variables = similar.is_configurable() == command.is_configurable();
+
+    let is_described =
+        |flag: &mut Flag| similar.flags.contains(flag) && (has_same_variables || flag.variable.is_empty());
+
+    let described: Vec<Flag> = flags.extract_if(.., is_described).collect();
+    let exception = if has_same_variables {
+        ""
+    } else {
+        ", but without variables"
+    };
+
+    list_of_names(
+        &format!("As in [`{name}`](#{}){exception}", anchor(name)),
+        &described,
+    )
+}
+
+fn list_of_names(title: &str, flags: &[Flag]) -> String {
+    if flags.is_empty() {
+        return String::new();
+    }
+
+    let names: Vec<&str> = flags.iter().map(Flag::name).collect();
+    format!("\n{title}: `{}`\n", names.join("`, `"))
 }
 
 /// Commands refer to these by their names, so each has one meaning. `--name` has two frequent ones, and is left out.
