@@ -127,8 +127,8 @@ impl Machine {
 
         self.actual.extend(actual);
 
-        // The author of a runbook copies its samples from here.
-        if step.is_of_runbook && std::env::var_os("PAGE").is_some() {
+        // The author of a page copies its samples from here.
+        if !step.is_hidden && std::env::var_os("PAGE").is_some() {
             eprintln!("{}$ {}\n{output}", step.machine, step.script);
         }
 

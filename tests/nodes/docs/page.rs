@@ -12,7 +12,7 @@
 //! ```
 //!
 //! `<!-- test: prepare: FUNCTION -->` calls a function of prepare.sh that the page does not show; `hidden` has the rules.
-//! `<!-- test: runbook -->` marks a page whose commands are in numbered steps (see `runbook`), and whose output is real.
+//! `<!-- test: runbook -->` marks a page whose commands are in numbered steps (see `runbook`), and whose output is not shortened.
 //! `<!-- test: after docs/start/install.md -->` plays the page after that one, on its machines, so that both share a cluster.
 //! `<!-- test: long -->` plays the page only if `PAGE` names it, as `./x test full manual` does.
 
@@ -56,8 +56,6 @@ pub struct CommandBlock {
     pub is_lost: bool,
     /// Whether the page does not show the commands.
     pub is_hidden: bool,
-    /// Whether the block is a step of a runbook.
-    pub is_of_runbook: bool,
     /// Whether later steps start while the commands run.
     pub in_background: bool,
     /// The expected exit code.
@@ -77,7 +75,6 @@ impl CommandBlock {
             machine: DEFAULT_MACHINE.to_owned(),
             is_lost: false,
             is_hidden: false,
-            is_of_runbook: false,
             in_background: false,
             code: 0,
             skipped: None,
@@ -111,8 +108,7 @@ impl CommandBlock {
     pub fn compare(&self, output: &str) -> Option<ActualValues> {
         match &self.output {
             None => Some(ActualValues::new()),
-            Some(shown) if self.is_of_runbook => sample::find_sample(shown, output),
-            Some(shown) => sample::has_outline(shown, output).then(ActualValues::new),
+            Some(shown) => sample::find_sample(shown, output),
         }
     }
 
@@ -207,7 +203,6 @@ fn steps(text: &str) -> Result<Vec<CommandBlock>> {
 
                 steps.extend(hosts.0.iter().map(|host| CommandBlock {
                     machine: host.clone(),
-                    is_of_runbook: true,
                     ..step.clone()
                 }));
             }
@@ -215,7 +210,7 @@ fn steps(text: &str) -> Result<Vec<CommandBlock>> {
             ("text", Some(last)) if last.output.is_none() => {
                 ensure!(
                     !(is_runbook && block.contains('…')),
-                    "line {number}: a runbook shows real output"
+                    "line {number}: a runbook does not shorten its output"
                 );
                 let line = last.line;
 

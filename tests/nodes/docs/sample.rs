@@ -1,8 +1,8 @@
 //! Compares the output of a command with the text that a page shows.
 //!
-//! The text must appear in the output as whole lines, after `tests::mask` has masked times, ages and addresses in both. A page
-//! that is no runbook writes `…` for any text in a line, and alone for any lines. A runbook shows real output instead, in which
-//! only the numbers and ids of [`VARYING`] may differ.
+//! A page shows real output. It must appear in the output as whole lines, after `tests::mask` has masked times, ages and addresses
+//! in both. Besides those, only the numbers and ids of [`VARYING`] may differ. A page that is no runbook may shorten its sample:
+//! `…` alone stands for any lines, and in a line for any text.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
@@ -10,41 +10,67 @@ use std::sync::LazyLock;
 use regex::Regex;
 use tests::mask::mask;
 
-/// What differs between two runs of a runbook: a value in its context, and the form that it must have.
-const VARYING: [(&str, &str); 7] = [
-    (r"(?:revision |rev:|log entry |term )(\d+)\b", r"\d+"),
-    (r"\b(\d+) objects", r"\d+"),
-    // Revisions and the random ids of servers. The first server always has the id 1.
-    (r"^(\d\d+)  ", r"\d+"),
-    (r"server (\d\d+) ", r"\d+"),
-    // How far a server is behind the leader.
-    (r"voter  reachable  (\d+)", r"\d+"),
-    // The id of the backup of a volume.
-    (r"^([0-9a-f]{8}) ", "[0-9a-f]{8}"),
+/// What differs between two runs of a page: a value in its context, and the form that it must have.
+const VARYING: &[(&str, &str)] = &[
+    // Revisions, and the random ids of members. The first server always has the id 1.
+    (r"(?:revisions? |rev:|log entry |term )(\d+)\b", NUMBER),
+    (r"revisions \d+ to (\d+)", NUMBER),
+    (r#"(?:[rR]evision":|Version":")(\d+)"#, NUMBER),
+    (r"^(\d\d+)  ", NUMBER),
+    (r"  (\d+)  \d\d:\d\d:\d\d", NUMBER),
+    (r"(?:server |witness[ :])(\d\d+)(?: |$)", NUMBER),
+    // How far a member is behind the leader.
+    (r"(?:voter|witness)  reachable  (\d+)", NUMBER),
+    // Counts.
+    (
+        r"\b(\d+) (?:objects|kinds|bytes|created|updated|deleted)\b",
+        NUMBER,
+    ),
+    (r"  (\d+)  (?:current|[\d.]+ KiB)$", NUMBER),
+    // A measured size. A round one was configured, and must be equal.
+    (r"\b(\d+\.[1-9] [KMG]iB)", r"[\d.]+ [KMG]?i?B"),
+    // Backups: their names, their revisions and their cluster, and the id of one of a volume.
+    (r"\b(20\d{6}-\d{6}-\d{3})-", r"\d{8}-\d{6}-\d{3}"),
+    (r"  (\d+-\d+)  [0-9a-f]{8}$", r"\d+-\d+"),
+    (r"  ([0-9a-f]{8})$", HEX),
+    (r"^([0-9a-f]{8}) ", HEX),
+    // Digests of images, ids of keys, and other generated names.
+    (r"\b([0-9a-f]{12}|[0-9a-f]{16})\b", HEX),
+    (r"^(\w{43})  ", r"\S+"),
+    (r"^(?:kubernetes-|KUBECONFIG=/tmp/kontiki-dev-)(\d+)", NUMBER),
+    (r"^web-(\w{5})  IPv4", r"\S+"),
+    (r"=(/root)/\.local/", r"\S+"),
+    // The scheduler chooses between these nodes.
+    (
+        r"(?:restored on |moved from |data on |iB  )(first)\b",
+        "first|second",
+    ),
+    // The version of Kontiki.
+    (r"(?:kontiki |  )(0\.\d+\.\d+)\b", r"\d+\.\d+\.\d+"),
+    // Times and durations. A long age has two units, and the time before a step is aligned to the right.
     (
         r"\b((?:\d{4}-\d\d-\d\d )?\d\d:\d\d:\d\d)\b",
         r"(?:\d{4}-\d\d-\d\d )?\d\d:\d\d:\d\d",
     ),
+    (r"  (\d{4}-\d\d-\d\d)\b", r"\d{4}-\d\d-\d\d"),
+    (r"\b(\d+ ms|\d+\.\d s)\b", r"\d+ ms|\d+\.\d s"),
+    (r"(<age>(?: <age>)?)", "<age>(?: <age>)?"),
+    (r"^\[( +)<age>", " *"),
 ];
 
+const NUMBER: &str = r"\d+";
+/// A random id such as `1234567d` is masked as an age.
+const HEX: &str = "[0-9a-f]{8,16}|<age>";
+
 static CONTEXTS: LazyLock<Vec<(Regex, &str)>> = LazyLock::new(|| {
-    let compiled = VARYING.map(|(context, form)| (Regex::new(context).expect(context), form));
-    compiled.into()
+    VARYING
+        .iter()
+        .map(|(context, form)| (Regex::new(context).expect(context), *form))
+        .collect()
 });
 
 /// For each varying value of a page, the one that the output had in its place.
 pub type ActualValues = BTreeMap<String, String>;
-
-/// Whether the output has a text with ellipses.
-pub fn has_outline(shown: &str, output: &str) -> bool {
-    let line_pattern = |line: &str| match line {
-        "…" => r"(?:.*\n)*?".to_owned(),
-        _ => regex::escape(line).replace('…', ".*") + " *\n",
-    };
-
-    let lines: String = mask(shown).lines().map(line_pattern).collect();
-    pattern(&lines).is_match(&masked_lines(output))
-}
 
 /// Finds a sample in the output.
 pub fn find_sample(shown: &str, output: &str) -> Option<ActualValues> {
@@ -53,6 +79,11 @@ pub fn find_sample(shown: &str, output: &str) -> Option<ActualValues> {
     let mut lines = String::new();
 
     for line in shown.lines() {
+        if line == "…" {
+            lines += r"(?:.*\n)*?";
+            continue;
+        }
+
         let mut end = 0;
 
         for (start, (value, form)) in varying_values(line) {
@@ -61,7 +92,7 @@ pub fn find_sample(shown: &str, output: &str) -> Option<ActualValues> {
             values.push(value.to_owned());
         }
 
-        lines += &format!("{} *\n", regex::escape(&line[end..]));
+        lines += &format!("{} *\n", regex::escape(&line[end..]).replace('…', ".*"));
     }
 
     let output = masked_lines(output);
@@ -135,6 +166,20 @@ fn only_the_varying_values_of_a_sample_may_differ() {
             "revision 7 of 2030-05-06T07:08:09Z has 19 objects\nbetween\n1 come back, 0 change",
             false,
         ),
+    ] {
+        assert_eq!(find_sample(shown, output).is_some(), is_found, "{output}");
+    }
+}
+
+#[test]
+fn measured_values_may_differ_and_configured_ones_may_not() {
+    for (shown, output, is_found) in [
+        ("100.0 MiB  28.1 KiB", "100.0 MiB  1.0 MiB", true),
+        ("100.0 MiB  28.1 KiB", "200.0 MiB  28.1 KiB", false),
+        ("[  0.8s] done (489 ms)", "[110.3s] done (109.5 s)", true),
+        ("68 pass, 0 fail", "68 pass, 1 fail", false),
+        ("a\n…\nb …", "a\nbetween\nb and more", true),
+        ("a\n…\nb …", "b and more\na", false),
     ] {
         assert_eq!(find_sample(shown, output).is_some(), is_found, "{output}");
     }
