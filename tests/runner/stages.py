@@ -627,6 +627,11 @@ VM = Stage(
             ],
         ),
         Part(
+            'vm-upgrade',
+            shows='an upgrade from the program in OLD and its rollback, in IPVS mode under systemd',
+            steps=[Needs(variable('OLD'), Needs(EMULATOR, vm_story('upgrade', KONTIKI_VM_DEBIAN='13')))],
+        ),
+        Part(
             'metallb',
             shows='MetalLB from the folder PROJECTS in IPVS mode',
             steps=[Needs(variable('PROJECTS'), Needs(EMULATOR, vm_story('metallb', KONTIKI_VM_DEBIAN='13')))],
