@@ -77,8 +77,7 @@ def node_port_backends(service: Service, probe: Probe) -> set[str]:
     if not service.is_external_local or NODE_OF_POD.get(probe.sender, probe.sender) == probe.to:
         return usable(service)
 
-    local = usable(service, probe.to)
-    return usable(service) if probe.sender in NODE_OF_POD and not local else local
+    return usable(service, probe.to)
 
 
 def differs_from_kube_proxy(step: Step, probe: Probe) -> bool:

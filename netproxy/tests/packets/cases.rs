@@ -346,11 +346,8 @@ const CASES: &[(&str, &str, &str)] = &[
         "from c to facing-c",
         "replies from a; source kept",
     ),
-    (
-        "backends c with external-local",
-        "from c to facing-c",
-        "replies from c; source rewritten",
-    ),
+    // Such a pod once got a backend of another node, which upstream's e2e tests forbid.
+    ("backends c with external-local", "from c to facing-c", "silence"),
     // `internalTrafficPolicy: Local`: connections to the cluster IP use only backends on this node.
     (
         "backends a, b, c with internal-local",

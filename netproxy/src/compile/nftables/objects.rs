@@ -219,8 +219,8 @@ impl NftCompiler<'_> {
     }
 
     /// With the policy `Local`, a pod keeps its source address. If it is on another node and sends to an address of this one, the
-    /// responses of a backend elsewhere would not return through this node. So it gets the backends on this node, or else
-    /// another source address.
+    /// responses of a backend elsewhere would not return through this node. So it gets the backends on this node. If there
+    /// are none, an external address gives it another source address, and a node port drops it, as upstream's e2e tests demand.
     fn pods_of_other_nodes(&mut self) {
         let frontend = self.frontend;
 
@@ -248,6 +248,11 @@ impl NftCompiler<'_> {
         }
 
         if let Some(port) = frontend.port.node_port {
+            let verdict = match frontend.outside {
+                FrontendBackends::To(_) => verdict,
+                FrontendBackends::Reject | FrontendBackends::Drop => "drop".to_owned(),
+            };
+
             self.verdict(
                 "remote-nodeports",
                 format!("{} . {port}", frontend.port.protocol.name()),
