@@ -93,7 +93,8 @@ pub(crate) fn start(
     let owners = sets.clone();
 
     pods.on_later_change(move |change| {
-        if let (Some(old), Some(new)) = (change.old, change.new)
+        if let Some(old) = change.old
+            && let Some(new) = change.new
             && plan::counts_alike(old, new)
         {
             return;
