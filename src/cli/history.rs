@@ -273,7 +273,10 @@ fn notes(report: &Value) -> String {
             .as_object()
             .into_iter()
             .flatten()
-            .map(|(writer, count)| safe(&format!("{writer} {count} times")));
+            .map(|(writer, count)| match count.as_u64() {
+                Some(1) => safe(&format!("{writer} once")),
+                _ => safe(&format!("{writer} {count} times")),
+            });
 
         format!(
             "\nwriters conflict on {}: {}",
