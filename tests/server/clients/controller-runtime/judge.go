@@ -58,6 +58,8 @@ type bench struct {
 	leads  chan string
 	// conflicts counts the conflicts of the operator's status updates.
 	conflicts atomic.Int32
+	// image is the one that was set last.
+	image string
 	// replicas are the running processes of the operator, by name.
 	replicas map[string]*exec.Cmd
 }
@@ -261,6 +263,7 @@ func (b *bench) reconciles() error {
 }
 
 func (b *bench) setImage(image string) error {
+	b.image = image
 	made := &corev1.ConfigMap{ObjectMeta: metav1.ObjectMeta{Namespace: fleets, Name: "made-by"}}
 	return b.client.Patch(b.ctx, made, client.RawPatch(types.MergePatchType, []byte(`{"data":{"image":"`+image+`"}}`)))
 }
@@ -287,6 +290,12 @@ func (b *bench) ownedComesBack() error {
 	})
 }
 
+// A conflict needs a patch between the operator's read and its write, so the rounds go on until one has happened.
+const (
+	conflictRoundsMin = 5
+	conflictRoundsMax = 200
+)
+
 // conflictsAreRetried updates the Services continuously while the operator updates their status.
 func (b *bench) conflictsAreRetried() error {
 	ctx, cancel := context.WithCancel(b.ctx)
@@ -305,8 +314,11 @@ func (b *bench) conflictsAreRetried() error {
 		ended <- nil
 	}()
 	var failed error
-	for number := 3; number < 8 && failed == nil; number++ {
-		image := fmt.Sprintf("app:%d", number)
+	for round := 0; round < conflictRoundsMax && failed == nil; round++ {
+		if round >= conflictRoundsMin && b.conflicts.Load() > 0 {
+			break
+		}
+		image := fmt.Sprintf("app:busy-%d", round)
 		failed = errors.Join(b.setImage(image), b.deployed("one", image), b.deployed("two", image))
 	}
 	cancel()
@@ -324,7 +336,7 @@ func (b *bench) otherTakesOver() error {
 		return err
 	}
 	_ = leader.Wait()
-	return errors.Join(b.client.Create(b.ctx, b.service("three")), b.next("second"), b.deployed("three", "app:7"))
+	return errors.Join(b.client.Create(b.ctx, b.service("three")), b.next("second"), b.deployed("three", b.image))
 }
 
 // finalizerCleansUp deletes a Service. The operator deletes the record in the other namespace, and the garbage
