@@ -4,6 +4,13 @@
 
 until_exists() { until test -e "$1"; do sleep 0.1; done; }
 
+# The reader's cluster is not seconds old: the objects that controllers create at the start precede all of the reader's.
+until_cluster_has_settled() {
+    for namespace in default kube-node-lease kube-public kube-system; do
+        until kubectl get -n $namespace serviceaccount/default configmap/kube-root-ca.crt >/dev/null 2>&1; do sleep 0.1; done
+    done
+}
+
 link_helm() { ln -sf "$KONTIKI_CACHE/clients/helm-4" /usr/local/bin/helm; }
 
 # send_to HOSTS FILE…: copies files into the home directories of other machines.
@@ -18,6 +25,7 @@ start_dev() {
     kontiki dev "$@" --data-dir "$HOME/data" --kubeconfig "$HOME/config" >"$HOME/dev.log" 2>&1 &
     until grep -q ready "$HOME/dev.log"; do sleep 0.1; done
     export KUBECONFIG="$HOME/config"
+    until_cluster_has_settled
 }
 
 given_a_host() { :; }
@@ -43,6 +51,7 @@ given_a_server_without_a_node() {
     systemctl start kontiki
     until_exists /etc/kontiki/kubeconfig
     export KUBECONFIG=/etc/kontiki/kubeconfig
+    until_cluster_has_settled
 }
 
 given_a_server_with_a_configmap() {
@@ -71,6 +80,7 @@ given_a_server_with_a_node() {
     until ctr -n k8s.io images import "$KONTIKI_CACHE/images/busybox.tar"; do sleep 1; done
     until_exists /etc/kontiki/kubeconfig
     export KUBECONFIG=/etc/kontiki/kubeconfig
+    until_cluster_has_settled
 }
 
 given_a_server_with_a_pod() {
