@@ -23,6 +23,7 @@ end() {
 report() {
     timeout 60 kubectl get nodes,pods,services,endpointslices --all-namespaces -o wide
     timeout 60 kubectl get events --all-namespaces --field-selector type=Warning | tail -20
+    report_unready_pods
     for host in one two; do
         echo "--- host $host"
         on $host systemctl --failed --no-legend --no-pager
@@ -31,6 +32,16 @@ report() {
         on $host ip route
         on $host ipvsadm -Ln
     done
+}
+
+report_unready_pods() {
+    columns='{.metadata.namespace} {.metadata.name} {.status.conditions[?(@.type=="Ready")].status}'
+    timeout 60 kubectl get pods --all-namespaces -o "jsonpath={range .items[*]}$columns{'\\n'}{end}" |
+        while read -r namespace pod is_ready; do
+            [ "$is_ready" = False ] || continue
+            echo "--- pod $namespace/$pod"
+            timeout 60 kubectl logs -n "$namespace" "$pod" --all-containers --tail 40
+        done
 }
 
 step() { echo "[$(seconds_up) s] $*"; }
