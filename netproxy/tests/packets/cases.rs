@@ -346,8 +346,19 @@ const CASES: &[(&str, &str, &str)] = &[
         "from c to facing-c",
         "replies from a; source kept",
     ),
-    // Such a pod once got a backend of another node, which upstream's e2e tests forbid.
+    // Without a backend on this node, upstream's e2e tests demand that the node port drops it.
     ("backends c with external-local", "from c to facing-c", "silence"),
+    // An external address serves it in both cases, because pods must reach a load balancer wherever its address is held.
+    (
+        "backends a, c with external-local",
+        "from c to external",
+        "replies from a; source kept",
+    ),
+    (
+        "backends c with external-local",
+        "from c to external",
+        "replies from c; source rewritten",
+    ),
     // `internalTrafficPolicy: Local`: connections to the cluster IP use only backends on this node.
     (
         "backends a, b, c with internal-local",
