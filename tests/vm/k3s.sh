@@ -1,6 +1,6 @@
 #!/bin/sh
 # A cluster of k3s is imported in IPVS mode. Its Traefik keeps the addresses of the hosts, and these keep their other ports.
-# With version 0.4.0, which locks both hosts out, the story also shows that an upgrade frees them.
+# With version 0.4.0, which locks both hosts out, the story also shows that the changelog's commands and an upgrade free them.
 # shellcheck source=tests/vm/lib.sh
 . /story/lib.sh
 
@@ -25,11 +25,21 @@ switch_to() {
     on "$1" systemctl restart --no-block kontiki
 }
 
+console_ends_lockout() {
+    step "the commands of the changelog free the agent, until version 0.4.0 starts again"
+    # The last command fails, because this cluster has no table for IPv6.
+    on two sh /story/way-back-in.sh || true
+    eventually is_open outside 10.0.0.12:22
+    on two systemctl start --no-block kontiki
+    shows '*refused*' is_open outside 10.0.0.12:22
+}
+
 upgrade_ends_lockout() {
     step "version 0.4.0 locks both hosts out"
     ln /usr/bin/kontiki kontiki-new
     switch_to two kontiki-0.4.0
     shows '*refused*' is_open outside 10.0.0.12:22
+    console_ends_lockout
     switch_to one kontiki-0.4.0
     shows '*refused*' is_open outside 10.0.0.11:22
 
@@ -44,7 +54,9 @@ for host in one two; do on $host systemd-run --quiet socat TCP-LISTEN:22,fork,re
 
 step "the datastore is imported"
 dpkg --install /story/kontiki.deb >/dev/null
-plainly kontiki import state.db
+# Version 0.4.0 refuses a cluster that a later version has created, because of its feature level.
+if [ -e kontiki-0.4.0 ]; then importer=./kontiki-0.4.0; else importer=kontiki; fi
+plainly $importer import state.db
 install_hosts "$(sed -n 's/^next: .* --no-agent//p' output)" ''
 kubectl delete node node >/dev/null
 start_peers
