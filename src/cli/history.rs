@@ -269,14 +269,15 @@ fn short(value: &Value) -> String {
 /// The lines below a table: contested fields, what is left out, and the reach of the history.
 fn notes(report: &Value) -> String {
     let conflict = |conflict: &Value| {
-        let writers = conflict["writers"]
-            .as_object()
-            .into_iter()
-            .flatten()
-            .map(|(writer, count)| match count.as_u64() {
-                Some(1) => safe(&format!("{writer} once")),
-                _ => safe(&format!("{writer} {count} times")),
-            });
+        let writers =
+            conflict["writers"]
+                .as_object()
+                .into_iter()
+                .flatten()
+                .map(|(writer, count)| match count.as_u64() {
+                    Some(1) => safe(&format!("{writer} once")),
+                    _ => safe(&format!("{writer} {count} times")),
+                });
 
         format!(
             "\nwriters conflict on {}: {}",
