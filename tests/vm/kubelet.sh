@@ -87,7 +87,7 @@ memory = json.load(open("summary.json"))["node"]["memory"]
 print(memory["availableBytes"] + memory["workingSetBytes"])'
 }
 
-subids() { echo "kubelet:$1:131072" | tee /etc/subgid >/etc/subuid; }
+subids() { echo "kubelet:$1:65536" | tee /etc/subgid >/etc/subuid; }
 first_id() { awk '{print $2}' "/proc/$(pid "$1")/uid_map"; }
 restarts() { kubectl get pod "$1" -o 'jsonpath={.status.containerStatuses[0].restartCount} {.status.containerStatuses[0].ready}'; }
 

@@ -6,6 +6,7 @@
 //!
 //! Upstream: `pkg/kubelet/userns`.
 
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -60,7 +61,7 @@ pub fn assign(etc: &Path, pods: &Path, uid: &str) -> Result<u32, UserIdError> {
         }
     }
 
-    let first = first_free(&ranges(etc)?, &used).ok_or(UserIdError::Exhausted)?;
+    let first = free_block(&ranges(etc)?, &used, uid).ok_or(UserIdError::Exhausted)?;
     let mapping = json!([{ "hostId": first, "containerId": 0, "length": IDS_PER_POD }]);
     let text = json!({ "uidMappings": mapping, "gidMappings": mapping }).to_string();
     let file = pods.join(uid).join(FILE);
@@ -96,15 +97,27 @@ fn mapping(text: &[u8]) -> Option<(u32, u64)> {
     Some((first, mapping["length"].as_u64()?))
 }
 
-/// Pods from before a change of the ranges may have any part of a block.
-fn first_free(ranges: &[Range<u64>], used: &[Range<u64>]) -> Option<u32> {
-    let blocks = |range: &Range<u64>| (range.start..=range.end - POD_IDS).step_by(IDS_PER_POD as usize);
+/// The first id of a free block. The search begins at a place that depends on the pod, so that pods on different nodes, or one
+/// after the other, rarely get the same ids.
+fn free_block(ranges: &[Range<u64>], used: &[Range<u64>], uid: &str) -> Option<u32> {
+    let blocks = ranges
+        .iter()
+        .flat_map(|range| (range.start..=range.end - POD_IDS).step_by(IDS_PER_POD as usize));
+
+    // Pods from before a change of the ranges may have any part of a block.
     let is_free = |first: &u64| {
         used.iter()
             .all(|ids| ids.end <= *first || first + POD_IDS <= ids.start)
     };
 
-    u32::try_from(ranges.iter().flat_map(blocks).find(is_free)?).ok()
+    let mut hasher = DefaultHasher::new();
+    uid.hash(&mut hasher);
+
+    let count = blocks.clone().count();
+    let start = usize::try_from(hasher.finish().checked_rem(count as u64)?).ok()?;
+    let first = blocks.cycle().skip(start).take(count).find(is_free)?;
+
+    u32::try_from(first).ok()
 }
 
 /// The ids that pods may get. A pod has the same numbers for users and groups.
@@ -172,6 +185,8 @@ fn failed(path: &Path) -> impl FnOnce(io::Error) -> UserIdError {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use super::*;
 
     /// One folder stands for both /etc and the folder of the pods.
@@ -198,20 +213,34 @@ mod tests {
     fn every_pod_has_ids_of_its_own_that_never_change() {
         let host = Host::new();
         let ids = |uid: &str| host.ids(uid).expect("ids");
-        assert_eq!([ids("a"), ids("b"), ids("a")], [65_536, 131_072, 65_536]);
+        host.write(&["subuid", "subgid"], "kubelet:65536:131072");
+
+        let of_a = ids("a");
+        assert_eq!(BTreeSet::from([of_a, ids("b")]), [65_536, 131_072].into());
+        assert_eq!(ids("a"), of_a);
 
         std::fs::remove_dir_all(host.0.path().join("a")).expect("removed");
-        assert_eq!(ids("c"), 65_536, "the ids of a deleted pod are free");
-
         let without_directory = assign(host.0.path(), host.0.path(), "a");
         assert!(matches!(without_directory, Err(UserIdError::Io { .. })));
+
+        assert_eq!(ids("c"), of_a, "the ids of a deleted pod are free");
+    }
+
+    #[test]
+    fn the_first_pods_of_different_nodes_get_different_ids() {
+        let firsts: BTreeSet<u32> = (0..10)
+            .map(|pod| Host::new().ids(&format!("pod-{pod}")).expect("ids"))
+            .collect();
+
+        assert_eq!(firsts.len(), 10);
+        assert!(firsts.iter().all(|first| *first > 0 && first % IDS_PER_POD == 0));
     }
 
     #[test]
     fn new_pods_get_ids_from_subuid_and_older_pods_keep_theirs() {
         let host = Host::new();
         let ids = |uid: &str| host.ids(uid).expect("ids");
-        host.write(&["subuid", "subgid"], "alice:100000:65536\n");
+        host.write(&["subuid", "subgid"], "alice:200000:65536\nkubelet:65536:65536\n");
         assert_eq!(ids("old"), 65_536);
 
         // The old pod has a part of the first block.
@@ -220,26 +249,29 @@ mod tests {
             &["subuid", "subgid"],
             "kubelet:100000:131072\n990:1048576:70000\n",
         );
-        assert_eq!([ids("a"), ids("b"), ids("old")], [165_536, 1_048_576, 65_536]);
+
+        let of_a = ids("a");
+        assert_eq!(BTreeSet::from([of_a, ids("b")]), [165_536, 1_048_576].into());
+        assert_eq!(ids("old"), 65_536);
         assert!(matches!(host.ids("c"), Err(UserIdError::Exhausted)));
 
         host.write(&["subgid"], "");
         assert!(matches!(host.ids("c"), Err(UserIdError::Mismatch)));
-        assert_eq!(ids("a"), 165_536);
+        assert_eq!(ids("a"), of_a);
     }
 
     #[test]
     fn no_pod_gets_ids_while_those_of_one_are_unknown() {
         let host = Host::new();
         host.ids("a").expect("ids");
-        host.ids("b").expect("ids");
+        let of_b = host.ids("b").expect("ids");
         host.write(&["a/userns"], "");
 
         for uid in ["a", "new"] {
             assert!(matches!(host.ids(uid), Err(UserIdError::Damaged { .. })), "{uid}");
         }
 
-        assert_eq!(host.ids("b").expect("its ids"), 131_072);
+        assert_eq!(host.ids("b").expect("its ids"), of_b);
     }
 
     #[test]
@@ -261,7 +293,9 @@ mod tests {
             );
         }
 
-        host.write(&["subuid", "subgid"], "kubelet:65536:4294901760");
-        assert_eq!(host.ids("a").expect("ids"), 65_536);
+        // The last block contains the id that the kernel refuses.
+        host.write(&["subuid", "subgid"], "kubelet:4294836224:131072");
+        assert_eq!(host.ids("a").expect("ids"), 4_294_836_224);
+        assert!(matches!(host.ids("b"), Err(UserIdError::Exhausted)));
     }
 }

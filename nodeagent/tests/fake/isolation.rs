@@ -64,7 +64,8 @@ fn a_pod_gets_its_user_namespace_and_its_handler() {
             .expect("users");
 
         assert_eq!(users.mode, i32::from(proto::cri::NamespaceMode::Pod));
-        assert_eq!((users.uids[0].host_id, users.uids[0].length), (65_536, 65_536));
+        assert_eq!(users.uids[0].length, 65_536);
+        assert!(users.uids[0].host_id > 0 && users.uids[0].host_id % 65_536 == 0);
 
         let node = bench
             .api
