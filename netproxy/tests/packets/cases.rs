@@ -348,15 +348,16 @@ const CASES: &[(&str, &str, &str)] = &[
     ),
     // Without a backend on this node, upstream's e2e tests demand that the node port drops it.
     ("backends c with external-local", "from c to facing-c", "silence"),
-    // An external address serves it in both cases, because pods must reach a load balancer wherever its address is held.
+    // An external address that this node holds serves it in both cases, because pods must reach a load balancer
+    // wherever its address is held.
     (
-        "backends a, c with external-local",
-        "from c to external",
+        "backends a, c with facing-ip external-local",
+        "from c to facing-c:80",
         "replies from a; source kept",
     ),
     (
-        "backends c with external-local",
-        "from c to external",
+        "backends c with facing-ip external-local",
+        "from c to facing-c:80",
         "replies from c; source rewritten",
     ),
     // `internalTrafficPolicy: Local`: connections to the cluster IP use only backends on this node.

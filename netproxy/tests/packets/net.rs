@@ -31,7 +31,7 @@ const HOSTS: [(&str, &str, &str); 5] = [
 ];
 
 /// Destinations of requests: addresses of the Service or of the node.
-const DESTINATIONS: [(&str, &str, &str, u16); 12] = [
+const DESTINATIONS: [(&str, &str, &str, u16); 13] = [
     ("hosted", "192.0.2.1", "2001:db8:2::1", SERVICE_PORT),
     ("cluster", "10.96.0.7", "fd00:10:96::7", SERVICE_PORT),
     ("cluster:81", "10.96.0.7", "fd00:10:96::7", 81),
@@ -42,6 +42,7 @@ const DESTINATIONS: [(&str, &str, &str, u16); 12] = [
     ("bridge", "10.244.0.1", "fd00:10:244::1", NODE_PORT),
     ("cluster:30080", "10.96.0.7", "fd00:10:96::7", NODE_PORT),
     ("facing-c", "10.244.1.1", "fd00:10:244:1::1", NODE_PORT),
+    ("facing-c:80", "10.244.1.1", "fd00:10:244:1::1", SERVICE_PORT),
     ("bridge:80", "10.244.0.1", "fd00:10:244::1", SERVICE_PORT),
     ("outer", "198.51.100.1", "2001:db8:100::1", SERVICE_PORT),
 ];

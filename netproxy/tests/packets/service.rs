@@ -59,6 +59,7 @@ pub fn objects(net: &Net, words: &str) -> (Service, SliceEndpoints) {
         cluster: to("cluster").to_vec(),
         external: match () {
             () if has("own-ip") => [to("hosted"), to("balancer")].concat(),
+            () if has("facing-ip") => [to("facing-c"), to("balancer")].concat(),
             () if has("neighbour-ip") => [to("c"), to("balancer")].concat(),
             () => [to("external"), balancer].concat(),
         },
