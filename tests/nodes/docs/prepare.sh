@@ -231,7 +231,9 @@ given_a_cluster_with_troubles() {
         "volumes": [{"name": "files", "configMap": {"name": "files"}}]}}'
     kubectl create service clusterip web --tcp 80
     kubectl wait --for=condition=Ready pod/client --timeout=120s
+    until kubectl events --for pod/large | grep 'Insufficient cpu' >/dev/null; do sleep 0.2; done
     until kubectl events --for pod/reader | grep FailedMount >/dev/null; do sleep 0.2; done
+    until kubectl get endpointslices -o name | grep /web- >/dev/null; do sleep 0.2; done
 }
 
 # The name of the registry of the examples leads to the one on the laptop.

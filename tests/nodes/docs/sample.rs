@@ -29,8 +29,9 @@ const VARYING: &[(&str, &str)] = &[
     (r"  (\d+)  (?:current|[\d.]+ KiB)$", NUMBER),
     // A measured size. A round one was configured, and must be equal.
     (r"\b(\d+\.[1-9] [KMG]iB)", r"[\d.]+ [KMG]?i?B"),
-    // Backups: their names, their revisions and their cluster, and the id of one of a volume.
-    (r"\b(20\d{6}-\d{6}-\d{3})-", r"\d{8}-\d{6}-\d{3}"),
+    // Backups: their names, their revisions and their cluster, and the id of one of a volume. A name ends with the id of
+    // the server that was asked.
+    (r"\b(20\d{6}-\d{6}-\d{3}-\d+)", r"\d{8}-\d{6}-\d{3}-\d+"),
     (r"  (\d+-\d+)  [0-9a-f]{8}$", r"\d+-\d+"),
     (r"  ([0-9a-f]{8})$", HEX),
     (r"^([0-9a-f]{8}) ", HEX),
@@ -177,6 +178,11 @@ fn measured_values_may_differ_and_configured_ones_may_not() {
         ("100.0 MiB  28.1 KiB", "100.0 MiB  1.0 MiB", true),
         ("100.0 MiB  28.1 KiB", "200.0 MiB  28.1 KiB", false),
         ("[  0.8s] done (489 ms)", "[110.3s] done (109.5 s)", true),
+        (
+            "backup 20270104-180140-220-1: 280 objects",
+            "backup 20300506-070809-071-3632695745098825046: 9 objects",
+            true,
+        ),
         ("68 pass, 0 fail", "68 pass, 1 fail", false),
         ("a\n…\nb …", "a\nbetween\nb and more", true),
         ("a\n…\nb …", "b and more\na", false),
