@@ -180,10 +180,16 @@ check_that_the_server_is_gone() {
     ! echo "$devices" | grep -e cni0 -e kontiki || exit 1
 }
 
+# A running node would write its mark into the directory beneath the disk, so this precedes the installation.
+world_a_disk_for_volumes_is_mounted() {
+    mkdir -p /var/lib/kontiki/volumes
+    mount -t tmpfs disk /var/lib/kontiki/volumes
+}
+
 # A mount point cannot be removed, which must not end the command before the binary and the settings are gone.
 check_that_a_disk_for_volumes_is_emptied() {
     disk=/var/lib/kontiki/volumes
-    mkdir -p $disk && mount -t tmpfs disk $disk && touch $disk/data
+    touch $disk/data
     kontiki uninstall --yes
     test -z "$(ls -A $disk)"
     umount $disk && rmdir $disk /var/lib/kontiki
