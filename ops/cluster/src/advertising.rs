@@ -30,8 +30,8 @@ use crate::joining::servers;
 
 /// How long a server may be silent before it is left out.
 const SILENCE_MAX: Duration = Duration::from_secs(15);
-/// Interval between two checks. A check writes only differences. It is repeated because a server that has just started
-/// may have added the address of one that is down.
+/// Interval between two checks. A check writes only differences. It is repeated to notice silent members, and changes
+/// by others.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Interval between two checks if there is only one server, which cannot be silent. Changes by others are then reverted
 /// when the Leases are renewed.

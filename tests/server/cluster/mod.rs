@@ -21,6 +21,8 @@ use tests::wait::until;
 
 use self::load::Load;
 
+const ENDPOINTS: &str = "/api/v1/namespaces/default/endpoints/kubernetes";
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_servers_are_one_cluster() {
     if let Some(reason) = Hosts::unfit() {
@@ -98,13 +100,12 @@ async fn everything_is_everywhere(cluster: &Cluster) -> Result<()> {
 /// expected addresses.
 async fn endpoints_name(cluster: &Cluster, asked: usize, hosts: &[usize]) -> Result<()> {
     let slices = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices/kubernetes";
-    let endpoints = "/api/v1/namespaces/default/endpoints/kubernetes";
     let expected: Vec<String> = hosts.iter().map(|host| Hosts::address(*host)).collect();
 
     until(&format!("the kubernetes endpoints name {hosts:?}"), async || {
         let mut api = cluster[asked].api().await?;
         let (_, slice) = api.send(Method::GET, slices, None).await?;
-        let (_, endpoints) = api.send(Method::GET, endpoints, None).await?;
+        let (_, endpoints) = api.send(Method::GET, ENDPOINTS, None).await?;
 
         let addresses = endpoints["subsets"][0]["addresses"]
             .as_array()
@@ -157,7 +158,7 @@ async fn lost_server_is_replaced(cluster: &mut Cluster) -> Result<()> {
         "removing a needed server: {code:?} and {said}"
     );
 
-    start(cluster, 3)?;
+    new_server_leaves_the_endpoints_to_the_leader(cluster, lost).await?;
 
     let (said, code) = member(
         &cluster[kept[0]],
@@ -173,6 +174,31 @@ async fn lost_server_is_replaced(cluster: &mut Cluster) -> Result<()> {
     removed_server_ends(&mut cluster[lost])?;
     create(&mut cluster[3].api().await?, "through-the-new-server").await?;
     endpoints_name(cluster, 3, &[kept[0], kept[1], 3]).await
+}
+
+/// Starts the fourth server. It does not know that `lost` is silent, so its own list of the servers is wrong.
+async fn new_server_leaves_the_endpoints_to_the_leader(cluster: &mut Cluster, lost: usize) -> Result<()> {
+    let kept = others(lost);
+    let leader = leader_of(cluster, &kept).await?;
+    endpoints_name(cluster, leader, &kept).await?;
+
+    start(cluster, 3)?;
+    cluster[3].ready().await?;
+
+    let mut api = cluster[3].api().await?;
+    let (_, endpoints) = api.send(Method::GET, ENDPOINTS, None).await?;
+    let has_lost = endpoints
+        .to_string()
+        .contains(&format!("\"{}\"", Hosts::address(lost)));
+
+    // A new leader lists every server for a while.
+    let has_new_leader = leader_of(cluster, &[kept[0], kept[1], 3]).await? != leader;
+
+    anyhow::ensure!(
+        !has_lost || has_new_leader,
+        "the lost server is back in {endpoints}"
+    );
+    Ok(())
 }
 
 /// After changes of the leader, a definition gets its names, and every server serves its objects at once.

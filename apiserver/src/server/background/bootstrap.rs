@@ -45,11 +45,16 @@ pub(crate) async fn run(server: &Arc<ApiServerState>) {
 
     objects.push(authentication_config(server));
     objects.push(token_tracking(server));
-    objects.extend(kubernetes_service(server));
     objects.extend(server.config.bootstrap_objects.iter().cloned());
     objects.extend(kinds::scheduling::priorityclass::system_objects());
     objects.extend(flow_objects::shipped());
+
+    // This waits for a quorum, so the members and the objects are current afterwards.
     let addresses = missing_addresses(server).await;
+
+    if !leader_keeps_endpoints(server) {
+        objects.extend(kubernetes_service(server));
+    }
 
     for stage in [addresses, objects] {
         each(server, stage).await;
@@ -103,6 +108,17 @@ pub(crate) async fn advertise(server: &Arc<ApiServerState>, seen: &mut Option<Pu
 
     // The state before the update is kept, so writes in the meantime are noticed by the next call.
     *seen = Some(now);
+}
+
+/// Whether the `kubernetes` Service exists with its endpoints, in a cluster whose leader keeps them up to date. A server that
+/// starts does not know which of the others respond, and they may be promoted while it writes.
+fn leader_keeps_endpoints(server: &ApiServerState) -> bool {
+    let exist = PublishedEndpoints::now(server)
+        .revisions
+        .iter()
+        .all(Option::is_some);
+
+    exist && server.store.members().len() > 1
 }
 
 /// The IPAddress objects that Services of an older data directory lack.
