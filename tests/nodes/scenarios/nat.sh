@@ -18,6 +18,8 @@ apply v1 Pod web "spec: {nodeName: agent-0, terminationGracePeriodSeconds: 0, co
 runs web
 shows 'waits' kubectl logs web
 shows '' tunnel
+# Behind the router, the node could not learn of server-1 any more.
+shows '*172.30.0.2:6443*' cat agent-0/agent/servers
 
 # The router lives as long as its process. It answers ARP requests of the node for all other addresses.
 unshare --net sleep 600 &
