@@ -234,7 +234,9 @@ NODES = Stage(
         'nodeagent::rig',
         'nodeagent::fake volumes_are_set_up_and_removed',
         'nodeagent volumes::datasets::tests::',
-        'volume-data tests::clones:: tests::backups::restic_ tests::repositories::a_prune_frees_',
+        'volume-data tests::clones::',
+        # These call restic, which the first tier does not install.
+        'volume-data tests::backups::restic_ tests::repositories::a_prune_frees_ tests::repairs::a_verification_names_',
         'benches::bin/benches scale::the_work_',
     ),
     long=(
