@@ -8,7 +8,7 @@ use crate::ControllerName;
 
 /// Creates a job that needs two pods, one at a time. `more` changes its spec.
 fn add_job(api: &FakeApi, more: Value) {
-    let labels = json!({ "app": "work" });
+    let labels = json!({ "app": "task" });
 
     let spec = json!({
         "parallelism": 1, "completions": 2, "backoffLimit": 6, "selector": { "matchLabels": labels },
@@ -17,10 +17,10 @@ fn add_job(api: &FakeApi, more: Value) {
 
     api.merge(
         "jobs",
-        "work",
+        "task",
         json!({ "metadata": { "namespace": "a" }, "spec": spec }),
     );
-    api.merge("jobs", "work", json!({ "spec": more }));
+    api.merge("jobs", "task", json!({ "spec": more }));
 }
 
 /// Runs the controller. The API in memory only merges, so this removes the fields that a new status lacks.
@@ -29,7 +29,7 @@ fn lead(api: &FakeApi) -> Spy {
     let api = api.clone();
 
     spy.answer(move |call| {
-        if !call.path.ends_with("/jobs/work/status") {
+        if !call.path.ends_with("/jobs/task/status") {
             return None;
         }
 
@@ -39,7 +39,7 @@ fn lead(api: &FakeApi) -> Spy {
             json!({ "succeeded": uncounted["succeeded"], "failed": uncounted["failed"] });
         status["active"] = call.body["status"]["active"].clone();
 
-        Some((200, api.merge("jobs", "work", json!({ "status": status }))))
+        Some((200, api.merge("jobs", "task", json!({ "status": status }))))
     });
 
     spy
