@@ -28,6 +28,9 @@ pub const BYTES_MAX: usize = 1 << 20;
 /// Gateway API, fits on two Gateways with 64 listeners.
 pub const MATCHES_MAX: usize = 1 << 18;
 
+/// The host of a route that precedes all others of its listener. It closes a route whose hosts do not fit into its configuration.
+pub const EVERY_HOST: &str = "!";
+
 /// The name of an entrance, and one of its ports.
 pub type ListenerAddress = (String, u16);
 
@@ -62,7 +65,7 @@ pub struct CompiledConfig {
 }
 
 /// A host is a name, `*.` and a domain, or empty for all names.
-#[derive(Debug, Default, Clone, Serialize, Deserialize)]
+#[derive(Debug, Default, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ListenerConfig {
     #[serde(rename = "door")]
@@ -108,6 +111,11 @@ pub struct RouteRule {
     /// The backends after [`RouteRule::withhold`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub withheld: Option<Vec<BackendConfig>>,
+    /// The backends after [`RouteRule::reserve`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub reserved: Option<Vec<BackendConfig>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub retry: Option<Box<RetryConfig>>,
     /// Whether it answers 503, because it cannot be served as its object demands.
     #[serde(skip_serializing_if = "is_default")]
     pub is_closed: bool,
@@ -130,6 +138,18 @@ pub struct RouteRule {
     pub mirrors: Vec<(BackendConfig, Fraction)>,
 }
 
+/// When a request is sent again. A failed connection and a late response always count.
+#[derive(Debug, Default, Clone, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RetryConfig {
+    pub codes: Vec<u16>,
+    /// The attempts after the first.
+    pub attempts: u32,
+    pub backoff_ms: u64,
+    /// The time for all attempts together; 0 for no limit.
+    pub total_ms: u64,
+}
+
 #[derive(Debug, Default, Clone, Serialize, Deserialize)]
 #[serde(default)]
 pub struct RouteMatch {
@@ -140,12 +160,16 @@ pub struct RouteMatch {
     pub headers: Vec<ValueMatch>,
     pub query: Vec<ValueMatch>,
     /// A pattern for the path, and the length of a prefix with the same precedence. It replaces `kind` and `path`, which are then
-    /// an approximation for nodes of earlier versions.
+    /// an approximation for nodes that cannot use it. An empty pattern leaves the decision to them, and gives only the precedence.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pattern: Option<(String, usize)>,
     /// Whether a prefix may end within a segment.
     #[serde(skip_serializing_if = "is_default")]
     pub is_partial: bool,
+    /// Whether it stands for a match that cannot be compiled. It precedes the matches that this one might have preceded: those with
+    /// the same path, or all if it has a pattern.
+    #[serde(skip_serializing_if = "is_default")]
+    pub is_widened: bool,
 }
 
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -160,7 +184,7 @@ pub enum PathKind {
     Fallback,
 }
 
-#[derive(Debug, Default, Clone, Serialize, Deserialize)]
+#[derive(Debug, Default, Clone, PartialEq, Serialize, Deserialize)]
 pub struct ValueMatch {
     pub name: String,
     pub value: String,
@@ -169,7 +193,7 @@ pub struct ValueMatch {
 }
 
 /// Changes of headers, as in the Gateway API.
-#[derive(Debug, Default, Clone, Serialize, Deserialize)]
+#[derive(Debug, Default, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct HeaderEdits {
     pub set: Vec<ValueMatch>,
@@ -202,6 +226,10 @@ pub struct BackendConfig {
     /// A host and a port that replace the endpoints.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub external: Option<(String, u16)>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub request_headers: Option<Box<HeaderEdits>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub response_headers: Option<Box<HeaderEdits>>,
 }
 
 impl RouteMatch {
@@ -216,10 +244,26 @@ impl RouteMatch {
         pairs
             .map(|pair| &pair.value)
             .chain(self.pattern.iter().map(|(source, _)| source))
+            .filter(|source| !source.is_empty())
     }
 }
 
 impl RouteRule {
+    /// A rule that answers 503.
+    pub fn closed(matches: Vec<RouteMatch>) -> Self {
+        let missing = BackendConfig {
+            weight: 1,
+            ..BackendConfig::default()
+        };
+
+        Self {
+            matches,
+            backends: vec![missing],
+            is_closed: true,
+            ..Self::default()
+        }
+    }
+
     /// Whether a node that ignores unknown fields would send requests that must not be sent.
     pub fn needs_this_version(&self) -> bool {
         self.is_closed
@@ -245,6 +289,12 @@ impl RouteRule {
         );
 
         self.withheld.get_or_insert(backends);
+    }
+
+    /// Like [`RouteRule::withhold`], also for nodes of 0.5.0.
+    pub fn reserve(&mut self) {
+        self.withhold();
+        self.reserved = self.withheld.take();
     }
 }
 

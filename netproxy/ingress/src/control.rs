@@ -10,6 +10,7 @@ mod backend_tls;
 mod budget;
 mod claims;
 mod context;
+mod fields;
 mod gateways;
 mod ingresses;
 mod plan;

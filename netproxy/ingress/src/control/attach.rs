@@ -131,7 +131,7 @@ pub fn attach<'a>(
         ));
     }
 
-    listeners.retain(|(_, listener)| hosts(route, listener).next().is_some());
+    listeners.retain(|(_, listener)| hosts(route, text(&listener["hostname"])).next().is_some());
 
     if listeners.is_empty() {
         return Err((
@@ -143,10 +143,8 @@ pub fn attach<'a>(
     Ok(listeners.into_iter().map(|(_, listener)| listener).collect())
 }
 
-/// The hosts for which a route applies on a listener.
-pub fn hosts<'a>(route: &'a UntypedObject, listener: &'a Value) -> impl Iterator<Item = &'a str> {
-    let own = text(&listener["hostname"]);
-
+/// The hosts for which a route applies on a listener with this host.
+pub fn hosts<'a>(route: &'a UntypedObject, own: &'a str) -> impl Iterator<Item = &'a str> {
     let hosts = match items(&route.spec["hostnames"]) {
         [] => &[Value::Null],
         hosts => hosts,

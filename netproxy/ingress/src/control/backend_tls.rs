@@ -74,7 +74,7 @@ pub fn policy(context: &PlanContext<'_>, policy: &UntypedObject) -> ConfigPlan {
         policy,
         ["ancestors", "ancestorRef"],
         ancestors,
-        [refusal, unresolved],
+        [refusal, unresolved, None],
     );
 
     ConfigPlan {

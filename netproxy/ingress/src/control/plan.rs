@@ -142,7 +142,7 @@ fn backend_at(service: &CachedObject, port: &Value) -> Result<BackendConfig, Pla
         weight: 1,
         is_http2: matches!(protocol.as_str(), "kubernetes.io/h2c" | "grpc"),
         tls: matches!(protocol.as_str(), "https" | "kubernetes.io/wss").then(Box::default),
-        external: None,
+        ..BackendConfig::default()
     })
 }
 
@@ -218,12 +218,13 @@ pub fn permitted(
 }
 
 /// The status of a route or a policy, or null if it has it already. Each parent comes with the reason why the route is not attached to it.
+/// `partial` says why some of its rules are not served.
 pub fn status_by_parent(
     context: &PlanContext<'_>,
     route: &UntypedObject,
     [list, reference]: [&str; 2],
     parents: Vec<(&Value, Option<PlanProblem>)>,
-    [refusal, unresolved]: [Option<PlanProblem>; 2],
+    [refusal, unresolved, partial]: [Option<PlanProblem>; 3],
 ) -> Value {
     let old = items(&route.status[list]);
     let mut own = Vec::new();
@@ -234,7 +235,7 @@ pub fn status_by_parent(
 
         let before = (route, old.iter().find(is_same).unwrap_or(&Value::Null));
 
-        let conditions = [
+        let mut conditions = vec![
             condition(
                 context,
                 before,
@@ -243,6 +244,10 @@ pub fn status_by_parent(
             ),
             condition(context, before, "ResolvedRefs", unresolved.as_ref()),
         ];
+
+        if let (None, Some((reason, why))) = (&detached, &partial) {
+            conditions.push(stated(context, before, "PartiallyInvalid", (true, reason, why)));
+        }
 
         own.push(json!({(reference): parent, "controllerName": CONTROLLER, "conditions": conditions}));
     }

@@ -1,48 +1,37 @@
-//! Plans HTTPRoutes, GRPCRoutes and TLSRoutes. A route that asks for something unsupported is refused as a whole, because a filter that is
-//! skipped could be one that protects a backend.
+//! Plans the routes of the Gateway API. What cannot be served as its author meant is closed: its requests get an error. Leaving it
+//! out would give them to a wider rule, without the filter that may protect the backend.
 
-use json_tree::Value;
-use netproxy::views::{UntypedObject, items, text};
-use serde::de::DeserializeOwned;
+mod filters;
+mod matches;
+mod rules;
+
+use std::collections::BTreeSet;
+
+use netproxy::views::{UntypedObject, items};
 
 use super::budget::{self, ConfigBudget};
 use super::context::{PlanContext, PlanInputKind, target};
 use super::plan::{self, ConfigPlan, PlanProblem};
 use super::withdrawal::NO_LONGER_SERVED;
-use super::{attach, backend_tls, shares};
-use crate::config::{
-    BackendConfig, CompiledConfig, Cors, Fraction, PathKind, RouteConfig, RouteMatch, RouteRule, ValueMatch,
-};
+use super::{attach, shares};
+use crate::config::{CompiledConfig, EVERY_HOST, ListenerConfig, RouteConfig, RouteRule};
+use rules::RuleCompiler;
+
+/// The listeners that a route closes although its namespace has no room left. They fit into the bytes that are not counted.
+const FREE_LISTENERS_MAX: usize = 32;
+
+type RoutePlaces = Vec<(ListenerConfig, String)>;
+
+/// A route and the listeners that it is attached to.
+struct AttachedRoute<'a> {
+    context: &'a PlanContext<'a>,
+    kind: PlanInputKind,
+    route: &'a UntypedObject,
+    listeners: BTreeSet<ListenerConfig>,
+}
 
 pub fn route(context: &PlanContext<'_>, kind: PlanInputKind, route: &UntypedObject) -> ConfigPlan {
-    let mut unresolved = None;
-
-    let mut resolve = |reference: &Value| {
-        let found = backend(context, (kind, route), reference).unwrap_or_else(|problem| {
-            unresolved.get_or_insert(problem);
-            BackendConfig::default()
-        });
-
-        let weight = reference["weight"]
-            .as_u64()
-            .and_then(|weight| weight.try_into().ok())
-            .unwrap_or(1);
-
-        BackendConfig {
-            weight,
-            is_http2: found.is_http2 || kind == PlanInputKind::GrpcRoute,
-            ..found
-        }
-    };
-
-    let mut budget = ConfigBudget::default();
-
-    let rules: Result<Vec<RouteRule>, PlanProblem> = items(&route.spec["rules"])
-        .iter()
-        .map(|given| budget.take(rule(given, &mut resolve)?))
-        .collect();
-
-    let mut places = Ok(Vec::new());
+    let mut listeners = BTreeSet::new();
     let mut parents = Vec::new();
 
     for parent in attach::parents(route) {
@@ -53,286 +42,136 @@ pub fn route(context: &PlanContext<'_>, kind: PlanInputKind, route: &UntypedObje
         };
 
         let attached = attach::attach(context, &gateway, (kind, route), parent);
-
-        for listener in attached.iter().flatten() {
-            places = places.and_then(|mut places| {
-                let compiled = attach::compiled(&gateway, listener);
-
-                for host in attach::hosts(route, listener) {
-                    places.push(budget.take((compiled.clone(), host.to_owned()))?);
-                }
-
-                Ok(places)
-            });
-        }
-
+        listeners.extend(
+            attached
+                .iter()
+                .flatten()
+                .map(|listener| attach::compiled(&gateway, listener)),
+        );
         parents.push((parent, attached.err()));
     }
 
-    // A route that has become too large loses its configuration, which may rely on a ReferenceGrant that no longer exists.
-    let config = rules.and_then(|rules| {
-        let routes = vec![RouteConfig {
-            places: places?,
-            rules,
-            client_auth: None,
-        }];
-
-        let config = CompiledConfig::of(route);
-
-        budget::checked(match kind {
-            PlanInputKind::TlsRoute => CompiledConfig {
-                streams: routes,
-                ..config
-            },
-            _ => CompiledConfig { routes, ..config },
-        })
-    });
-
-    let config = config.and_then(|config| {
-        if config.matches() > 0 {
-            shares::admitted(context, config)
-        } else {
-            Ok(config)
-        }
-    });
-
-    let refusal = config
-        .as_ref()
-        .err()
-        .map(|(_, why)| ("UnsupportedValue", why.clone()));
-
-    let status = plan::status_by_parent(
+    let attached = AttachedRoute {
         context,
+        kind,
         route,
-        ["parents", "parentRef"],
-        parents,
-        [refusal, unresolved],
-    );
+        listeners,
+    };
 
-    let config = config.ok().filter(|config| config.matches() > 0);
-    let why = "Kontiki no longer serves this route, because no Gateway of its classes accepts it";
-    let warning = (config.is_none() && context.stored.is_some()).then(|| (NO_LONGER_SERVED, why.to_owned()));
+    let mut compiler = RuleCompiler::new(context, kind, route);
+    let mut refusal = None;
+    let mut partial = None;
+
+    // The earlier rules of a route that has become too large may lack a filter that it has now.
+    let config = attached.open(&mut compiler).unwrap_or_else(|(_, why)| {
+        refusal = Some(("UnsupportedValue", format!("all rules answer 503, because {why}")));
+        attached.closed()
+    });
+
+    if let (None, Some((position, (reason, why)))) = (&refusal, compiler.closed.first_key_value()) {
+        if compiler.closed.len() == items(&route.spec["rules"]).len() {
+            refusal = Some((*reason, format!("all rules answer 503; {why}")));
+        } else {
+            // The API prescribes the first words.
+            partial = Some((
+                *reason,
+                format!("Dropped Rule: spec.rules[{position}] answers 503; {why}"),
+            ));
+        }
+    }
+
+    let config = (config.matches() > 0).then_some(config);
+    let mut warnings = Vec::new();
+
+    if config.is_some() {
+        warnings.extend(refusal.iter().chain(&partial).cloned());
+    } else if context.stored.is_some() {
+        let why = "Kontiki no longer serves this route, because no Gateway of its classes accepts it";
+        warnings.push((NO_LONGER_SERVED, why.to_owned()));
+    }
+
+    let problems = [refusal, compiler.unresolved, partial];
 
     ConfigPlan {
         config,
-        status,
-        warnings: warning.into_iter().collect(),
+        status: plan::status_by_parent(context, route, ["parents", "parentRef"], parents, problems),
+        warnings,
         ..ConfigPlan::default()
     }
 }
 
-fn backend(
-    context: &PlanContext<'_>,
-    from: (PlanInputKind, &UntypedObject),
-    reference: &Value,
-) -> Result<BackendConfig, PlanProblem> {
-    if reference["group"] != "" || reference["kind"] != "Service" {
-        return Err(("InvalidKind", "only a Service can be a backend".to_owned()));
+impl AttachedRoute<'_> {
+    fn open(&self, compiler: &mut RuleCompiler<'_>) -> Result<CompiledConfig, PlanProblem> {
+        let mut budget = ConfigBudget::default();
+        let mut rules = Vec::new();
+
+        for (position, given) in items(&self.route.spec["rules"]).iter().enumerate() {
+            rules.push(budget.take(compiler.rule(position, given))?);
+        }
+
+        self.admitted(self.config(self.places(&mut budget)?, rules))
     }
 
-    let key = target(reference, from.1);
-    plan::permitted(context, from, ("Service", &key))?;
-    let found = plan::backend(context, &key, &reference["port"])?;
+    /// Closes as little as fits: the matches of the route, else its hosts, else its listeners.
+    fn closed(&self) -> CompiledConfig {
+        let everything = || vec![RouteRule::closed(vec![matches::everything()])];
 
-    if from.0 == PlanInputKind::TlsRoute {
-        return Ok(BackendConfig { tls: None, ..found });
-    }
+        if let Ok(places) = self.places(&mut ConfigBudget::default()) {
+            let given = items(&self.route.spec["rules"]).iter();
+            let own = given.flat_map(|rule| matches::of_rule(rule).0);
+            let own = vec![RouteRule::closed(own.map(matches::without_patterns).collect())];
 
-    match backend_tls::of_port(context, &key, &found.port) {
-        Some(Ok(tls)) => Ok(BackendConfig {
-            tls: Some(Box::new(tls)),
-            ..found
-        }),
-        // The status of the policy says why.
-        Some(Err(_)) => Ok(BackendConfig::default()),
-        None if found.tls.is_some() => Err((
-            "UnsupportedProtocol",
-            format!("the port of the Service {key} needs TLS; create a BackendTLSPolicy for it"),
-        )),
-        None => Ok(found),
-    }
-}
-
-fn unsupported(what: impl std::fmt::Display) -> PlanProblem {
-    ("UnsupportedValue", format!("not supported: {what}"))
-}
-
-fn read<T: DeserializeOwned>(value: &Value) -> Result<T, PlanProblem> {
-    serde_json::from_slice(value.to_string().as_bytes()).map_err(unsupported)
-}
-
-fn rule(given: &Value, resolve: &mut dyn FnMut(&Value) -> BackendConfig) -> Result<RouteRule, PlanProblem> {
-    let references = items(&given["backendRefs"]);
-
-    if references
-        .iter()
-        .any(|reference| !items(&reference["filters"]).is_empty())
-    {
-        return Err(unsupported("filters of a backend"));
-    }
-
-    let matches = match items(&given["matches"]) {
-        [] => &[Value::Null],
-        matches => matches,
-    };
-
-    let timeouts = ["request", "backendRequest"].into_iter().filter_map(|name| {
-        text(&given["timeouts"][name])
-            .parse::<jiff::SignedDuration>()
-            .ok()
-    });
-
-    let mut rule = RouteRule {
-        matches: matches.iter().map(matched).collect::<Result<_, _>>()?,
-        backends: references.iter().map(&mut *resolve).collect(),
-        timeout_ms: timeouts
-            .filter_map(|timeout| u64::try_from(timeout.as_millis()).ok())
-            .min_by_key(|ms| (*ms == 0, *ms)),
-        ..RouteRule::default()
-    };
-
-    for filter in items(&given["filters"]) {
-        match text(&filter["type"]) {
-            "RequestHeaderModifier" => rule.request_headers = read(&filter["requestHeaderModifier"])?,
-            "ResponseHeaderModifier" => rule.response_headers = read(&filter["responseHeaderModifier"])?,
-            "RequestRedirect" => rule.redirect = read(&filter["requestRedirect"])?,
-            "URLRewrite" => rule.rewrite = read(&filter["urlRewrite"])?,
-            "CORS" => rule.cors = Some(Box::new(cors(&filter["cors"]))),
-            "RequestMirror" => {
-                let mirror = &filter["requestMirror"];
-                rule.mirrors.push((resolve(&mirror["backendRef"]), share(mirror)));
+            for rules in [own, everything()] {
+                if let Ok(config) = self.admitted(self.config(places.clone(), rules)) {
+                    return config;
+                }
             }
-            other => return Err(unsupported(format_args!("the filter {other}"))),
         }
-    }
 
-    for ValueMatch { name, value, .. } in [&rule.request_headers, &rule.response_headers]
-        .iter()
-        .flat_map(|edits| edits.set.iter().chain(&edits.add))
-    {
-        let frames_body = ["content-length", "transfer-encoding"].contains(&name.to_lowercase().as_str());
-
-        if frames_body || http::HeaderValue::from_str(value).is_err() {
-            return Err(unsupported(format_args!("this value of the header {name}")));
-        }
-    }
-
-    if rule.needs_this_version() {
-        rule.withhold();
-    }
-
-    Ok(rule)
-}
-
-fn cors(given: &Value) -> Cors {
-    let joined = |name: &str| {
-        items(&given[name])
-            .iter()
-            .map(text)
-            .collect::<Vec<_>>()
-            .join(", ")
-    };
-
-    let origin = |origin: &Value| {
-        let origin = text(origin).to_ascii_lowercase();
-
-        let usual_port = if origin.starts_with("https:") {
-            ":443"
-        } else {
-            ":80"
+        let whole = |count: usize| {
+            let listeners = self.listeners.iter().take(count);
+            let places = listeners.map(|listener| (listener.clone(), EVERY_HOST.to_owned()));
+            self.config(places.collect(), everything())
         };
 
-        origin.strip_suffix(usual_port).unwrap_or(&origin).to_owned()
-    };
-
-    Cors {
-        origins: items(&given["allowOrigins"]).iter().map(origin).collect(),
-        methods: joined("allowMethods"),
-        headers: joined("allowHeaders"),
-        exposed: joined("exposeHeaders"),
-        allows_credentials: given["allowCredentials"] == true,
-        age_seconds: given["maxAge"].as_u64().unwrap_or(5),
-        is_of_gateway: true,
+        self.admitted(whole(usize::MAX))
+            .unwrap_or_else(|_| whole(FREE_LISTENERS_MAX))
     }
-}
 
-fn share(mirror: &Value) -> Fraction {
-    let number = |value: &Value| value.as_u64().and_then(|number| u32::try_from(number).ok());
-    let numerator = number(&mirror["fraction"]["numerator"]).or(number(&mirror["percent"]));
+    fn places(&self, budget: &mut ConfigBudget) -> Result<RoutePlaces, PlanProblem> {
+        let mut places = Vec::new();
 
-    (
-        numerator.unwrap_or(100),
-        number(&mirror["fraction"]["denominator"]).unwrap_or(100),
-    )
-}
+        for listener in &self.listeners {
+            for host in attach::hosts(self.route, &listener.host) {
+                places.push(budget.take((listener.clone(), host.to_owned()))?);
+            }
+        }
 
-/// A pattern that matches whole texts.
-fn anchored(source: &str) -> Result<String, PlanProblem> {
-    let whole = format!("^(?:{source})$");
-    let checked = values::patterns::check(&whole);
+        Ok(places)
+    }
 
-    checked
-        .map(|()| whole)
-        .map_err(|error| unsupported(format_args!("the regular expression {source}: {error}")))
-}
+    fn config(&self, places: RoutePlaces, rules: Vec<RouteRule>) -> CompiledConfig {
+        let mut config = CompiledConfig::of(self.route);
 
-fn pair(given: &Value) -> Result<ValueMatch, PlanProblem> {
-    let value = text(&given["value"]);
-    let is_pattern = given["type"] == "RegularExpression";
+        let layer = match self.kind {
+            PlanInputKind::HttpRoute | PlanInputKind::GrpcRoute => &mut config.routes,
+            _ => &mut config.streams,
+        };
 
-    let value = if is_pattern {
-        anchored(value)?
-    } else {
-        value.to_owned()
-    };
+        layer.push(RouteConfig {
+            places,
+            rules,
+            client_auth: None,
+        });
 
-    Ok(ValueMatch {
-        name: text(&given["name"]).to_owned(),
-        value,
-        is_pattern,
-    })
-}
+        config
+    }
 
-/// In an HTTPRoute `method` is a string, and in a GRPCRoute an object that stands for a path.
-fn matched(given: &Value) -> Result<RouteMatch, PlanProblem> {
-    let path = &given["path"];
-    let method = &given["method"];
-    let headers = items(&given["headers"]);
-    let query = items(&given["queryParams"]);
+    fn admitted(&self, config: CompiledConfig) -> Result<CompiledConfig, PlanProblem> {
+        if config.matches() == 0 {
+            return Ok(config);
+        }
 
-    let source = match (text(&path["type"]), text(&method["type"])) {
-        ("RegularExpression", _) => Some(text(&path["value"]).to_owned()),
-        (_, "RegularExpression") => Some(
-            ["service", "method"]
-                .map(|part| format!("/(?:{})", method[part].as_str().unwrap_or("[^/]+")))
-                .concat(),
-        ),
-        _ => None,
-    };
-
-    let (kind, path) = match (method["service"].as_str(), method["method"].as_str()) {
-        _ if source.is_some() => (PathKind::Exact, String::new()),
-        (Some(service), Some(method)) => (PathKind::Exact, format!("/{service}/{method}")),
-        (Some(service), None) => (PathKind::Prefix, format!("/{service}")),
-        (None, Some(method)) => (PathKind::Suffix, format!("/{method}")),
-        (None, None) if path["type"] == "Exact" => (PathKind::Exact, text(&path["value"]).to_owned()),
-        (None, None) => (
-            PathKind::Prefix,
-            text(&path["value"]).trim_end_matches('/').to_owned(),
-        ),
-    };
-
-    let pairs = |given: &[Value]| given.iter().map(pair).collect::<Result<_, _>>();
-
-    Ok(RouteMatch {
-        kind,
-        path,
-        method: method.as_str().map(str::to_owned),
-        headers: pairs(headers)?,
-        query: pairs(query)?,
-        pattern: source
-            .map(|source| anchored(&source).map(|whole| (whole, source.len())))
-            .transpose()?,
-        is_partial: false,
-    })
+        shares::admitted(self.context, budget::checked(config)?)
+    }
 }

@@ -586,7 +586,7 @@ fn listeners_whose_certificates_do_not_fit_are_not_programmed() {
 }
 
 #[test]
-fn a_route_that_multiplies_too_far_is_refused_and_loses_its_rules() {
+fn a_route_that_multiplies_too_far_closes_its_hosts_or_its_listeners() {
     let mut cluster = cluster("warn");
 
     (0..32).for_each(|at| {
@@ -599,8 +599,8 @@ fn a_route_that_multiplies_too_far_is_refused_and_loses_its_rules() {
 
     for (gateways, matches, entries, message) in [
         (1, 8, 8192, ""),
-        (3, 128, 0, "listeners times hosts times matches"),
-        (32, 1, 0, "limit of 1 MiB"),
+        (3, 128, 3 * 64 * 16, "listeners times hosts times matches"),
+        (32, 1, 32 * 64, "limit of 1 MiB"),
     ] {
         let parents: Vec<_> = (0..gateways)
             .map(|at| json!({"group": GROUP, "kind": "Gateway", "name": format!("g{at}")}))

@@ -3,9 +3,10 @@
 use std::borrow::Cow;
 
 use http::header::{CONTENT_LENGTH, COOKIE, HOST};
-use http::{HeaderMap, HeaderName, HeaderValue, Uri};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, Uri};
 use values::percent;
 
+use super::body::{FrameSource as _, ProxyBody};
 use crate::config::{HeaderEdits, RouteMatch, UrlChange, ValueMatch};
 
 /// Removes the headers that concern one connection (RFC 9110, section 7.6.1). gRPC needs `TE: trailers`.
@@ -33,6 +34,34 @@ pub fn remove_hop_headers(headers: &mut HeaderMap) {
     }
 
     names.into_iter().for_each(|name| drop(headers.remove(name)));
+}
+
+/// Repairs the length and the body of a response (RFC 9110, sections 6.4.1 and 8.6). Clients of HTTP/1 overlook these mistakes,
+/// but those of HTTP/2 take the whole response for malformed.
+pub fn conform(method: &Method, response: &mut Response<ProxyBody>) {
+    let status = response.status();
+    let forbids_length = status.is_informational() || status == StatusCode::NO_CONTENT;
+    let mut lengths = response.headers().get_all(CONTENT_LENGTH).into_iter();
+
+    if forbids_length {
+        response.headers_mut().remove(CONTENT_LENGTH);
+    } else if let (Some(first), Some(_)) = (lengths.next().cloned(), lengths.next()) {
+        // The decoders refuse lengths that differ.
+        response.headers_mut().insert(CONTENT_LENGTH, first);
+    }
+
+    if forbids_length || status == StatusCode::NOT_MODIFIED {
+        *response.body_mut() = ProxyBody::default();
+    } else if method == Method::HEAD {
+        let body = std::mem::take(response.body_mut());
+
+        if let Some(length) = body.remaining().filter(|length| *length > 0) {
+            response
+                .headers_mut()
+                .entry(CONTENT_LENGTH)
+                .or_insert(length.into());
+        }
+    }
 }
 
 pub fn remove_where(headers: &mut HeaderMap, is_unwanted: impl Fn(&str) -> bool) {

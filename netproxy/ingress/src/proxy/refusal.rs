@@ -79,7 +79,7 @@ pub const LIMITED: ProxyRefusal = (
 
 pub const CLOSED: ProxyRefusal = (
     StatusCode::SERVICE_UNAVAILABLE,
-    "the rule for this request cannot be applied; see the events of its Ingress\n",
+    "the rule for this request cannot be applied; see the events of its Ingress or route\n",
 );
 
 pub const LATE: ProxyRefusal = (

@@ -1,8 +1,9 @@
 //! Answers one request. This file orders the steps, `admit` applies the restrictions, `rewrite` builds URLs,
-//! and `forward` asks the backend.
+//! `forward` asks the backend, and `retry` asks it again.
 
 mod admit;
 mod forward;
+mod retry;
 mod rewrite;
 
 use std::sync::Arc;
@@ -102,6 +103,8 @@ struct RoutedRequest<'a, 'h> {
     service: &'a str,
     /// Further headers of the response, whichever step makes it.
     added: HeaderMap,
+    /// Whether it has been sent before, and therefore to the mirrors too.
+    is_repeated: bool,
 }
 
 impl IngressProxy {
@@ -206,6 +209,7 @@ impl ClientSession {
         let (mut response, service) =
             answered.unwrap_or_else(|refused| (refusal::response(refused, is_grpc(&head)), ""));
 
+        edit::conform(&head.method, &mut response);
         let status = response.status().as_u16();
         let took = began.elapsed();
         self.proxy.counts.answered(service, status, took);
@@ -301,6 +305,7 @@ impl ClientSession {
             hold,
             service,
             added,
+            is_repeated: false,
         };
 
         Ok((exchange.answer(body).await, exchange.service))
@@ -396,7 +401,11 @@ impl RoutedRequest<'_, '_> {
         };
 
         self.rewrite()?;
-        self.forward(body, upgrade, running).await
+
+        match &rule.retry {
+            Some(retry) => Box::pin(self.forward_with_retries(retry, body, upgrade)).await,
+            None => self.forward(body, upgrade, running).await,
+        }
     }
 
     fn refuse(&self, refused: ProxyRefusal) -> Response<ProxyBody> {

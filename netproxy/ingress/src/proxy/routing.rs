@@ -25,6 +25,8 @@ pub struct SelectedRule {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum PathReadings {
     Literal,
+    /// The literal one, and the others if they lead to a rule with restrictions.
+    Restricted,
     All,
 }
 
@@ -35,10 +37,9 @@ impl SelectedRule {
         head: &Parts,
         readings: PathReadings,
     ) -> Result<Self, ProxyRefusal> {
-        let readings = if address.0 == INGRESS {
-            readings
-        } else {
-            PathReadings::Literal
+        let readings = match readings {
+            PathReadings::All if address.0 != INGRESS => PathReadings::Restricted,
+            readings => readings,
         };
 
         let namespace = match effort
@@ -91,7 +92,7 @@ fn route(
 
     let chosen = match (find(&path)?, readings) {
         (chosen, PathReadings::Literal) => chosen.ok_or(NO_RULE),
-        (chosen, PathReadings::All) => strictest(chosen, &path, find)?,
+        (chosen, _) => strictest(chosen, (&path, readings), find)?,
     };
 
     let (rule, index) = match chosen {
@@ -127,7 +128,7 @@ fn route(
 /// Backends read some paths in several ways. If one reading leads to a rule with restrictions, that rule applies.
 fn strictest(
     mut chosen: Option<MatchedRule>,
-    path: &str,
+    (path, wanted): (&str, PathReadings),
     mut find: impl FnMut(&str) -> Result<Option<MatchedRule>, SearchExhausted>,
 ) -> Result<Result<MatchedRule, ProxyRefusal>, SearchExhausted> {
     let mut readings = edit::other_readings(path);
@@ -153,7 +154,7 @@ fn strictest(
 
         match &chosen {
             // nginx selects rules by the first reading.
-            None if index == 0 => chosen = Some(other),
+            None if index == 0 && wanted == PathReadings::All => chosen = Some(other),
             Some((rule, _)) if other.0.restricts() && (!rule.restricts() || other.0.config.is_closed) => {
                 chosen = Some(other)
             }

@@ -174,8 +174,9 @@ impl ActiveRule {
 
         spend(budget, value.len() * STEP_BYTES)?;
 
+        // Only a closed rule lacks a pattern, and it must get all requests that the pattern might match.
         let Some(pattern) = self.patterns.get(&pair.value) else {
-            return Ok(false);
+            return Ok(true);
         };
 
         pattern.matches(&String::from_utf8_lossy(value), budget)
@@ -325,8 +326,9 @@ impl RuleBuilder {
         config.is_closed |= patterns.is_none();
 
         let backends = config
-            .withheld
+            .reserved
             .take()
+            .or(config.withheld.take())
             .unwrap_or(std::mem::take(&mut config.backends));
 
         let connectors = &mut self.connectors;

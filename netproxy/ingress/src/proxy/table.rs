@@ -15,7 +15,9 @@ use values::patterns::MatchBudget;
 use super::client_tls::ClientVerifier;
 use super::rule::{ActiveRule, RuleBuilder, Tenant};
 use crate::certificates;
-use crate::config::{CompiledConfig, INGRESS, ListenerAddress, ListenerSettings, MATCHES_MAX, RouteConfig};
+use crate::config::{
+    CompiledConfig, EVERY_HOST, INGRESS, ListenerAddress, ListenerSettings, MATCHES_MAX, RouteConfig,
+};
 pub use host::HostRules;
 
 /// The positions in [`AddressTable::rules`].
@@ -112,7 +114,11 @@ impl AddressTable {
         };
 
         let hosts = listener.and_then(|listener| self.rules[layer].get(listener));
-        keys(address, host).filter_map(move |key| hosts?.get(key))
+        let every = (address.0 != INGRESS).then_some(EVERY_HOST);
+        every
+            .into_iter()
+            .chain(keys(address, host))
+            .filter_map(move |key| hosts?.get(key))
     }
 
     /// The most specific certificate for a host. Any namespace can put any name into a certificate, so a name counts only for

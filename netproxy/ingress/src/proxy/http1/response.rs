@@ -10,7 +10,7 @@ use http_body::Frame;
 use httparse::Status;
 use hyper::ext::ReasonPhrase;
 
-use crate::proxy::edit::items;
+use crate::proxy::edit::{items, remove_hop_headers};
 
 /// Identity providers send cookies and policies of tens of kilobytes.
 pub const HEAD_BYTES_MAX: usize = 512 << 10;
@@ -86,6 +86,7 @@ fn parse<'a>(
 
     let status = httparse::ParserConfig::default()
         .allow_multiple_spaces_in_response_status_delimiters(true)
+        .allow_spaces_after_header_name_in_responses(true)
         .parse_response_with_uninit_headers(&mut parsed, &input[..input.len().min(HEAD_BYTES_MAX)], lines);
 
     let length = match status.map_err(io::Error::other)? {
@@ -179,7 +180,10 @@ pub fn framing(method: &Method, response: &Response<()>) -> io::Result<(BodyFram
             BodyFraming::Length(0),
             is_persistent && !is_chunked && length.unwrap_or(0) == 0,
         ),
-        _ if is_chunked => (BodyFraming::ChunkSize, is_persistent && length.is_none()),
+        _ if is_chunked => {
+            let is_plain = length.is_none() && response.version() == Version::HTTP_11;
+            (BodyFraming::ChunkSize, is_persistent && is_plain)
+        }
         Some(length) => (BodyFraming::Length(length), is_persistent),
         None => (BodyFraming::UntilClosed, false),
     })
@@ -221,7 +225,11 @@ impl BodyFraming {
                         break;
                     };
 
-                    let trailers = header_map(&input[..used], lines)?;
+                    // HTTP/2 forbids these in trailers too.
+                    let mut trailers = header_map(&input[..used], lines)?;
+                    remove_hop_headers(&mut trailers);
+                    trailers.remove(CONTENT_LENGTH);
+
                     input.advance(used);
                     *self = Self::Length(0);
                     return Ok(DecodedFrame::Frame(Frame::trailers(trailers)));

@@ -224,6 +224,7 @@ impl RoutedRequest<'_, '_> {
             hold,
             service: "",
             added,
+            is_repeated: false,
         }
         .rewrite()
         .ok()?;

@@ -28,7 +28,7 @@ use crate::proxy::{edit, http1};
 
 /// How long an upload may pause, and a backend may then take to begin its response, unless the rule says otherwise. Clients of
 /// gRPC set their own deadline. It also limits a mirrored request.
-const RESPONSE_MAX: Duration = Duration::from_secs(60);
+pub const RESPONSE_MAX: Duration = Duration::from_secs(60);
 
 /// The connection of a client that asks for another protocol, and the name of that.
 pub type ClientUpgrade = (OnUpgrade, HeaderValue);
@@ -78,7 +78,13 @@ impl<'a> RoutedRequest<'a, '_> {
         let mut upload =
             (!body.is_end_stream()).then(|| Box::new(RequestUpload::new(body, policy.body_bytes_max)));
 
-        self.mirror(upload.as_deref_mut());
+        if !self.is_repeated {
+            self.mirror(upload.as_deref_mut());
+        }
+
+        if let Some(edits) = &backend.config.request_headers {
+            edit::apply(edits, &mut self.head.headers);
+        }
 
         if let Some((_, protocol)) = &upgrade {
             name_protocol(&mut self.head.headers, protocol.clone());
@@ -127,6 +133,10 @@ impl<'a> RoutedRequest<'a, '_> {
             .and_then(|_| response.headers().get(UPGRADE).cloned());
 
         edit::remove_hop_headers(response.headers_mut());
+
+        if let Some(edits) = &backend.config.response_headers {
+            edit::apply(edits, response.headers_mut());
+        }
 
         let Some(connection) = upgraded else {
             return Ok(response.map(|body| body.timed(duration(policy.read_seconds)).holding(running)));

@@ -229,10 +229,11 @@ fn literal(value: &MatchedRule) -> Option<&String> {
 
 /// The order that the Gateway API prescribes, which includes that of Ingresses. As in ingress-nginx, a pattern counts like a
 /// prefix of its length.
-fn rank(entry: &OwnedEntry<MatchedRule>) -> (Reverse<[usize; 5]>, &ConfigOwner) {
+fn rank(entry: &OwnedEntry<MatchedRule>) -> (Reverse<[usize; 6]>, &ConfigOwner) {
     let wanted = wanted(&entry.value);
 
     let kind = match wanted.kind {
+        _ if wanted.pattern.is_some() && wanted.is_widened => 4,
         _ if wanted.pattern.is_some() => 2,
         PathKind::Exact => 3,
         PathKind::Prefix if !wanted.path.is_empty() => 2,
@@ -249,6 +250,7 @@ fn rank(entry: &OwnedEntry<MatchedRule>) -> (Reverse<[usize; 5]>, &ConfigOwner) 
         Reverse([
             kind,
             length,
+            wanted.is_widened.into(),
             wanted.method.iter().len(),
             wanted.headers.len(),
             wanted.query.len(),

@@ -262,3 +262,142 @@ async fn a_tls_route_shares_a_port_with_https() {
         "",
     );
 }
+
+/// Applies the route `a/wide`, which gives all requests to `web`. It is older than the others.
+fn wide_route(cluster: &mut IngressFixture) {
+    let rules = json!([{"backendRefs": [reference("Service", "web")]}]);
+    let spec = json!({"parentRefs": [{"group": GROUP, "kind": "Gateway", "name": "g"}], "hostnames": ["*.example"], "rules": rules});
+    let mut metadata = metadata("a/wide");
+    metadata["creationTimestamp"] = "1960-01-01T00:00:00Z".into();
+    cluster.apply(&json!({"kind": "HTTPRoute", "metadata": metadata, "spec": spec}));
+}
+
+/// A refused route disappeared, and a wider one served its paths without the filter.
+#[tokio::test]
+async fn a_rule_that_cannot_be_served_is_closed_and_no_wider_one_gets_its_requests() {
+    let mut cluster = gateway().await;
+    wide_route(&mut cluster);
+
+    let admin = json!([{"path": {"type": "PathPrefix", "value": "/admin"}}]);
+    let filtered = |filter: Value| json!({"matches": admin, "filters": [filter]});
+    let matching = |wanted: Value| json!({"matches": [wanted]});
+    let pattern = |value: &str| matching(json!({"path": {"type": "RegularExpression", "value": value}}));
+    let header = |kind: &str| matching(json!({"headers": [{"type": kind, "name": "n", "value": "(?=a)"}]}));
+    let large = json!({"set": [{"name": "a", "value": "a".repeat(1 << 20)}]});
+
+    // The rule, and the status of a request that it does not mean.
+    for (rule, other) in [
+        (
+            filtered(json!({"type": "ExtensionRef", "extensionRef": {"name": "login"}})),
+            "200",
+        ),
+        (
+            filtered(json!({"type": "ExternalAuth", "externalAuth": {}})),
+            "200",
+        ),
+        (filtered(json!({"type": "CORS", "cors": {"later": true}})), "200"),
+        (
+            filtered(json!({"type": "URLRewrite", "urlRewrite": {"path": {"type": "Later"}}})),
+            "200",
+        ),
+        (
+            filtered(json!({"type": "RequestHeaderModifier", "requestHeaderModifier": large})),
+            "200",
+        ),
+        (json!({"matches": admin, "sessionPersistence": {}}), "200"),
+        (json!({"matches": admin, "timeouts": {"request": "soon"}}), "200"),
+        (pattern("/admin(?!/public).*"), "200"),
+        (pattern("/admins?(?!/public).*"), "200"),
+        (pattern("/a(?=b)|/admin.*"), "503"),
+        (header("RegularExpression"), "200"),
+        (header("Later"), "503"),
+        (matching(json!({"path": {"type": "Glob", "value": "/a*"}})), "503"),
+        (matching(json!({"cookies": [{"name": "a"}]})), "503"),
+    ] {
+        let about = format!("{:.200}", rule.to_string());
+        expect(
+            &route(&mut cluster, "HTTPRoute", "web", rule),
+            "False and all rules answer 503",
+            &about,
+        );
+
+        for path in ["/admin/a", "//admin", "/%61dmin", "/admin;a", "/admin%2Fa"] {
+            expect(&cluster.get(&format!("{path}\r\nN: a")).await, "503", &about);
+        }
+
+        expect(&cluster.get("/shop").await, other, &about);
+    }
+}
+
+#[tokio::test]
+async fn backends_change_headers_and_another_filter_closes_only_its_rule() {
+    let mut cluster = gateway().await;
+    let edits = json!({"set": [{"name": "Backend", "value": "web"}]});
+
+    let rule = |path: &str, filters: Value| {
+        let mut backend = reference("Service", "web");
+        backend["filters"] = filters;
+        json!({"matches": [{"path": {"value": path}}], "backendRefs": [backend]})
+    };
+
+    let changes = json!([
+        {"type": "RequestHeaderModifier", "requestHeaderModifier": edits},
+        {"type": "ResponseHeaderModifier", "responseHeaderModifier": edits},
+    ]);
+
+    let rules = json!([
+        rule("/", changes),
+        rule("/admin", json!([{"type": "CORS", "cors": {}}]))
+    ]);
+    let spec = json!({"parentRefs": [{"group": GROUP, "kind": "Gateway", "name": "g"}], "rules": rules});
+    cluster.apply(&json!({"kind": "HTTPRoute", "metadata": metadata("a/r"), "spec": spec}));
+
+    let status = cluster.objects.outcomes["HTTPRoute/a/r"].status.to_string();
+    expect(&status, "PartiallyInvalid and spec.rules[1] and lacks False", "");
+    cluster
+        .check(&[("/", "200 and backend=web and Backend: web"), ("/admin", "503")])
+        .await;
+}
+
+#[tokio::test]
+async fn a_request_is_repeated_after_a_listed_status_a_failed_connection_or_a_timeout() {
+    let mut cluster = gateway().await;
+    let retry = json!({"codes": [500], "attempts": 2, "backoff": "1ms"});
+    route(&mut cluster, "HTTPRoute", "web", json!({"retry": retry}));
+
+    for (status, body, attempts) in [
+        ("500", "a".to_owned(), 3),
+        ("503", "b".to_owned(), 1),
+        ("500", "c".repeat(70_000), 1),
+    ] {
+        let request = format!(
+            "POST /auth\r\nVerdict: {status}\r\nContent-Length: {}\r\n\r\n{body}",
+            body.len()
+        );
+        cluster.check(&[(&request, status)]).await;
+        assert_eq!(cluster.count(&format!("body={body}\n")), attempts, "{status}");
+    }
+
+    let (played, address) = listen().await;
+    cluster.service("a/played", &[address]);
+    let retry = json!({"attempts": 10});
+    route(
+        &mut cluster,
+        "HTTPRoute",
+        "played",
+        json!({"retry": retry, "timeouts": {"backendRequest": "300ms"}}),
+    );
+
+    // The backend closes the first connection, and is silent on the second.
+    let _backend = AbortOnDropHandle::new(tokio::spawn(async move {
+        read_head(&mut played.accept().await.unwrap().0).await;
+        let _silent = played.accept().await.unwrap();
+
+        while let Ok((mut stream, _)) = played.accept().await {
+            read_head(&mut stream).await;
+            let _ = stream.write_all(b"HTTP/1.1 201 Created\r\n\r\n").await;
+        }
+    }));
+
+    cluster.check(&[("POST /", "201")]).await;
+}

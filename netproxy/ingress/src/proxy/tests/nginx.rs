@@ -74,6 +74,84 @@ async fn the_proxy_answers_as_the_table_says() {
     }
 }
 
+/// The client of hyper overlooks most of these mistakes, but curl and browsers do not.
+#[tokio::test]
+async fn slightly_wrong_responses_are_valid_in_http2() {
+    let mut cluster = IngressFixture::start().await;
+    let (played, address) = listen().await;
+    cluster.service("a/played", &[address]);
+    cluster.ingress("a/i", "/ to played", "");
+
+    for (method, answer, expected) in [
+        ("DELETE", "204 None|Content-Length: 2||{}", "204 {} ''"),
+        ("GET", "204 None|Content-Length: 0||", "204 {} ''"),
+        ("GET", "304 Same|Transfer-Encoding: chunked||1|a|0||", "304 {} ''"),
+        (
+            "GET",
+            "200 OK|Content-Length: 1|Content-Length: 1||a",
+            "200 {content-length: 1} 'a'",
+        ),
+        (
+            "GET",
+            "100 Go on|Content-Length: 5||HTTP/1.1 200 OK||a",
+            "200 {} 'a'",
+        ),
+        (
+            "GET",
+            "200 OK|Connection: a|A: b|Keep-Alive: 5|Upgrade: h2|Proxy-Connection: close||a",
+            "200 {} 'a'",
+        ),
+        (
+            "GET",
+            "200 OK|Transfer-Encoding: chunked||1|a|0|Connection: close|Content-Length: 1|A: b||",
+            "200 {} 'a' {a: b}",
+        ),
+        (
+            "HEAD",
+            "200 OK|Content-Length: 1||a",
+            "200 {content-length: 1} ''",
+        ),
+        (
+            "HEAD",
+            "200 OK|Content-Length: x||",
+            "502 {content-length: 37} ''",
+        ),
+    ] {
+        let stream = TokioIo::new(cluster.connect(1, 0).await);
+        let (mut sender, connection) = hyper::client::conn::http2::handshake(TokioExecutor::new(), stream)
+            .await
+            .unwrap();
+        tokio::spawn(connection);
+
+        let request = Request::builder().method(method).uri("http://x.example/");
+        let mut asking = std::pin::pin!(sender.send_request(request.body(String::new()).unwrap()));
+        let bytes = format!("HTTP/1.1 {}", answer.replace('|', "\r\n"));
+
+        let (mut head, body) = loop {
+            let (mut stream, _) = tokio::select! {
+                response = &mut asking => break response.unwrap().into_parts(),
+                accepted = played.accept() => accepted.unwrap(),
+            };
+
+            read_head(&mut stream).await;
+            stream.write_all(bytes.as_bytes()).await.unwrap();
+        };
+
+        edit::remove_where(&mut head.headers, |name| {
+            ["date", "server", "content-type"].contains(&name)
+        });
+        let body = body.collect().await.unwrap();
+        let trailers = body.trailers().map(|all| format!(" {all:?}")).unwrap_or_default();
+        let shown = format!(
+            "{} {:?} '{}'{trailers}",
+            head.status.as_u16(),
+            head.headers,
+            body.to_bytes().escape_ascii()
+        );
+        assert_eq!(shown.replace('"', ""), expected, "{method} {answer}");
+    }
+}
+
 #[tokio::test]
 async fn nginx_answers_as_the_table_says() {
     let cluster = IngressFixture::start().await;
