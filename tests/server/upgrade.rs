@@ -49,7 +49,7 @@ async fn two_versions_form_one_cluster() {
 }
 
 /// The highest feature level of this version.
-const LEVEL: u64 = 6;
+const LEVEL: u64 = 7;
 
 /// Settings with the feature level that they need.
 const LEVELED_SETTINGS: [(&str, u64); 5] = [

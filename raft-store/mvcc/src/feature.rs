@@ -8,7 +8,7 @@
 use crate::types::CommandBody;
 
 /// The highest feature level that this version supports.
-pub const FEATURE_LEVEL_MAX: u32 = 6;
+pub const FEATURE_LEVEL_MAX: u32 = 7;
 
 /// Something that an earlier version cannot read, or a change in what `apply` does with a command. It may only be used
 /// once the replicated level has reached [`Feature::level`].
@@ -38,11 +38,14 @@ pub enum Feature {
     /// The feature gates and settings that came after the preview. An earlier server would ignore such a setting, and all gates
     /// if the list names one that it does not know.
     LaterSettings,
+    /// A setting that is not stored has the same default in every cluster. An earlier server would use its own default, so a
+    /// cluster stores the values that its applications depend on before it gets this level.
+    UniformDefaults,
 }
 
 impl Feature {
     /// Every feature.
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 10] = [
         Self::LeveledSnapshots,
         Self::AccessSettings,
         Self::IngressAnnotations,
@@ -52,6 +55,7 @@ impl Feature {
         Self::Images,
         Self::Preview,
         Self::LaterSettings,
+        Self::UniformDefaults,
     ];
 
     /// The lowest level at which the feature may be used.
@@ -63,6 +67,7 @@ impl Feature {
             Self::Datasets | Self::CompactState | Self::Witnesses | Self::Images => 4,
             Self::Preview => 5,
             Self::LaterSettings => 6,
+            Self::UniformDefaults => 7,
         }
     }
 }

@@ -75,6 +75,11 @@ impl FrozenState {
         self.0.check();
     }
 
+    /// Whether the feature level of this state allows a feature.
+    pub fn has(&self, feature: mvcc::Feature) -> bool {
+        self.0.has(feature)
+    }
+
     /// The form of the hash at the feature level of this state.
     pub fn form(&self) -> HashForm {
         HashForm::at(self.0.feature_level())
