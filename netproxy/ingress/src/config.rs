@@ -43,8 +43,12 @@ pub struct CompiledConfig {
     /// The hosts that an Ingress names although another namespace has them. It has all other hosts of its configuration.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub contested: Vec<String>,
-    /// Whether a request for one of its hosts never goes to a rule of another namespace, such as one without a host.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    /// Whether a request for one of its hosts never goes to a wider rule of another namespace, such as one without a host.
+    /// Another namespace has rules for the host itself only if the controller has admitted it.
+    #[serde(skip_serializing_if = "is_default")]
+    pub keeps_hosts: bool,
+    /// Upgrade from 0.5.0: like `keeps_hosts`, but its nodes then also ignore the rules of admitted namespaces.
+    #[serde(skip_serializing_if = "is_default")]
     pub is_exclusive: bool,
     /// The routes of TLS connections that are passed on without being decrypted.
     #[serde(skip_serializing_if = "Vec::is_empty")]

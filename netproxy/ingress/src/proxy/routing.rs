@@ -11,7 +11,7 @@ use super::effort::WorkBudget;
 use super::refusal::{INVALID, NO_RULE, ProxyRefusal};
 use super::rule::ActiveRule;
 use super::table::{HostRules, MatchedRule, RoutingTable, SearchExhausted, select};
-use crate::config::{INGRESS, ListenerAddress, RouteMatch};
+use crate::config::{INGRESS, ListenerAddress, PathKind, RouteMatch};
 
 /// The rule of a request.
 pub struct SelectedRule {
@@ -98,6 +98,15 @@ fn route(
         Ok(chosen) => chosen,
         Err(refused) => return Ok(Err(refused)),
     };
+
+    // Such a rule only keeps the requests of a host from wider rules.
+    if rule.config.matches[index].kind == PathKind::Fallback
+        && rule.backends.is_empty()
+        && !rule.config.is_closed
+        && rule.policy.config.redirect.is_none()
+    {
+        return Ok(Err(NO_RULE));
+    }
 
     let mut groups = None;
 

@@ -17,6 +17,7 @@ use super::rule::{ActiveRule, RuleBuilder, Tenant};
 use crate::certificates;
 use crate::config::{CompiledConfig, INGRESS, ListenerAddress, ListenerSettings, MATCHES_MAX, RouteConfig};
 pub use host::HostRules;
+use host::ServedNamespaces;
 
 /// The positions in [`AddressTable::rules`].
 const REQUESTS: usize = 0;
@@ -71,7 +72,7 @@ pub struct ConfigOwner {
     age: String,
     name: String,
     namespace: String,
-    is_exclusive: bool,
+    keeps_hosts: bool,
 }
 
 /// The address, the listener and the host of a route.
@@ -92,7 +93,7 @@ impl ConfigOwner {
             age,
             name: name.to_owned(),
             namespace,
-            is_exclusive: config.is_exclusive,
+            keeps_hosts: config.keeps_hosts || config.is_exclusive,
         }
     }
 }
@@ -424,14 +425,24 @@ pub fn select(
     let mut keeper = None;
 
     for rules in hosts {
-        keeper = keeper.or(rules.keeper());
+        let served = ServedNamespaces {
+            keeper: keeper.or(rules.keeper()),
+            has_guests: keeper.is_none(),
+        };
 
-        if let Some(found) = rules.find(keeper, (path, request), budget)? {
+        keeper = served.keeper;
+
+        if let Some(found) = rules.find(served, (path, request), budget)? {
             return Ok(Some(found.clone()));
         }
 
         if fallback.is_none() {
-            fallback = rules.fallback(keeper, budget)?;
+            fallback = rules.fallback(served, budget)?;
+        }
+
+        // A rule of a wider host would serve the request without the restriction or the redirect.
+        if fallback.is_some_and(|(rule, _)| rule.restricts() || rule.policy.config.redirect.is_some()) {
+            break;
         }
     }
 

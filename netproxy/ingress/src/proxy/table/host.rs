@@ -28,6 +28,15 @@ pub struct HostRules {
     guests: BTreeSet<Arc<ConfigOwner>>,
 }
 
+/// The namespaces whose rules can get a request.
+#[derive(Clone, Copy)]
+pub struct ServedNamespaces<'a> {
+    /// The namespace that has the host of the request. Without one, all rules count.
+    pub keeper: Option<&'a str>,
+    /// Whether the rules of guests count. Those for a wider host than the keeper's were admitted by another namespace.
+    pub has_guests: bool,
+}
+
 impl HostRules {
     /// Adds all matches that a configuration has for this host. It decides about the handshake only if it has the host.
     pub fn insert(&mut self, owner: &Arc<ConfigOwner>, matches: Vec<MatchedRule>, has_host: bool) {
@@ -115,8 +124,8 @@ impl HostRules {
     pub fn keeper(&self) -> Option<&str> {
         self.owners
             .keys()
-            .next()
-            .filter(|owner| owner.is_exclusive)
+            .find(|owner| !self.guests.contains(*owner))
+            .filter(|owner| owner.keeps_hosts)
             .map(|owner| owner.namespace.as_str())
     }
 
@@ -137,17 +146,17 @@ impl HostRules {
         self.verifiers.values().next()
     }
 
-    /// The first rule that matches, of one namespace or of all.
+    /// The first rule that matches.
     pub fn find(
         &self,
-        namespace: Option<&str>,
+        served: ServedNamespaces<'_>,
         (path, request): (&str, &Parts),
         budget: &mut MatchBudget<'_>,
     ) -> Result<Option<&MatchedRule>, SearchExhausted> {
         let fits = |entry: &OwnedEntry<MatchedRule>, budget: &mut MatchBudget<'_>| {
             let (rule, index) = &entry.value;
 
-            let tried = match is_of(entry, namespace) {
+            let tried = match self.is_served(entry, served) {
                 true => rule.matches(*index, path, request, budget),
                 false => spend(budget, 0).map(|()| false),
             };
@@ -192,11 +201,11 @@ impl HostRules {
 
     pub fn fallback(
         &self,
-        namespace: Option<&str>,
+        served: ServedNamespaces<'_>,
         budget: &mut MatchBudget<'_>,
     ) -> Result<Option<&MatchedRule>, SearchExhausted> {
         for entry in &self.fallbacks {
-            if is_of(entry, namespace) {
+            if self.is_served(entry, served) {
                 return Ok(Some(&entry.value));
             }
 
@@ -210,10 +219,11 @@ impl HostRules {
     pub fn first(&self) -> Option<&MatchedRule> {
         self.owners.values().next()?.first()
     }
-}
 
-fn is_of(entry: &OwnedEntry<MatchedRule>, namespace: Option<&str>) -> bool {
-    namespace.is_none_or(|namespace| namespace == entry.owner.namespace)
+    fn is_served(&self, entry: &OwnedEntry<MatchedRule>, served: ServedNamespaces<'_>) -> bool {
+        served.keeper.is_none_or(|keeper| keeper == entry.owner.namespace)
+            || (served.has_guests && self.guests.contains(&entry.owner))
+    }
 }
 
 fn wanted((rule, index): &MatchedRule) -> &RouteMatch {
@@ -228,8 +238,8 @@ fn literal(value: &MatchedRule) -> Option<&String> {
 }
 
 /// The order that the Gateway API prescribes, which includes that of Ingresses. As in ingress-nginx, a pattern counts like a
-/// prefix of its length.
-fn rank(entry: &OwnedEntry<MatchedRule>) -> (Reverse<[usize; 5]>, &ConfigOwner) {
+/// prefix of its length. Of two equal rules, one that restricts comes first: the other would get its requests unchecked.
+fn rank(entry: &OwnedEntry<MatchedRule>) -> (Reverse<[usize; 6]>, &ConfigOwner) {
     let wanted = wanted(&entry.value);
 
     let kind = match wanted.kind {
@@ -252,6 +262,7 @@ fn rank(entry: &OwnedEntry<MatchedRule>) -> (Reverse<[usize; 5]>, &ConfigOwner) 
             wanted.method.iter().len(),
             wanted.headers.len(),
             wanted.query.len(),
+            usize::from(entry.value.0.restricts()),
         ]),
         &entry.owner,
     )
