@@ -98,6 +98,10 @@ impl<'a> AuthorizerChain<'a> {
         attributes: &RequestAttributes,
         is_asked: impl Fn(AuthorizationMode) -> bool,
     ) -> AuthorizationDecision {
+        if let Some(reason) = node::refusal(self.graph, user, attributes) {
+            return AuthorizationDecision::NoOpinion(reason);
+        }
+
         let mut reasons = Vec::new();
         let mut errors = Vec::new();
 

@@ -23,6 +23,12 @@ pub const LEASE_NAMESPACE: &str = "kube-node-lease";
 /// The ConfigMap in kube-system with the settings of the cluster, which say how long a node keeps deleted volumes.
 const SETTINGS: &str = "kontiki-settings";
 
+/// The namespace whose Secrets have the keys and password hashes of all Ingresses. A role lets nodes read them.
+const INGRESS_NAMESPACE: &str = "kontiki-ingress";
+
+/// The label of a node that serves no Ingress.
+pub const EXCLUDED_FROM_BALANCERS: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
+
 /// The kinds of objects that can be related to a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum RelatedKind {
@@ -52,6 +58,23 @@ pub enum RelatedKind {
 pub trait RelationGraph {
     /// Returns whether the object is related to `node`. The namespace is empty for cluster-scoped kinds.
     fn relates(&self, node: &str, kind: RelatedKind, namespace: &str, name: &str) -> bool;
+
+    /// Returns whether the Node exists, and lacks the label [`EXCLUDED_FROM_BALANCERS`].
+    fn serves_ingresses(&self, node: &str) -> bool;
+}
+
+/// Returns why a request of a node is refused whatever its roles allow.
+pub fn refusal(graph: &dyn RelationGraph, user: &UserInfo, request: &RequestAttributes) -> Option<String> {
+    let is_for_keys = request.namespace == INGRESS_NAMESPACE && request.resource == "secrets";
+    let node = identity(user).filter(|_| is_for_keys)?;
+
+    if graph.serves_ingresses(node) {
+        return None;
+    }
+
+    Some(format!(
+        "node '{node}' serves no Ingress, because it is not registered or has the label {EXCLUDED_FROM_BALANCERS}"
+    ))
 }
 
 /// Decides a request of a node's agent. The result is either permission or no opinion, never a denial.

@@ -214,6 +214,10 @@ impl RelationGraph for NodeRelations {
     fn relates(&self, node: &str, kind: RelatedKind, namespace: &str, name: &str) -> bool {
         self.relates_with(&NoPods, node, kind, (namespace, name))
     }
+
+    fn serves_ingresses(&self, _: &str) -> bool {
+        false
+    }
 }
 
 struct NoPods;

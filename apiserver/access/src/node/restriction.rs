@@ -655,7 +655,14 @@ fn forbidden_labels(new: &Tree, old: &Tree) -> Vec<String> {
     let old = map(old);
     let keys: BTreeSet<&String> = new.keys().chain(old.keys()).collect();
     let changed = keys.into_iter().filter(|key| new.get(*key) != old.get(*key));
-    changed.filter(|key| is_forbidden_label(key)).cloned().collect()
+
+    // Upstream lets a node remove this label. Here it would get the keys of all Ingresses by that.
+    let ends_exclusion = |key: &str| key == super::EXCLUDED_FROM_BALANCERS && !new.contains_key(key);
+
+    changed
+        .filter(|key| is_forbidden_label(key) || ends_exclusion(key))
+        .cloned()
+        .collect()
 }
 
 /// Whether a node may not set this label on itself.

@@ -73,6 +73,10 @@ impl RelationGraph for Cluster {
     fn relates(&self, node: &str, kind: RelatedKind, namespace: &str, name: &str) -> bool {
         self.relations.relates_with(self, node, kind, (namespace, name))
     }
+
+    fn serves_ingresses(&self, _: &str) -> bool {
+        true
+    }
 }
 
 fn relations() -> Cluster {
@@ -467,6 +471,14 @@ fn a_node_writes_only_its_own_objects() {
             labels(json!({})),
         ),
         "is not allowed to modify labels: kubernetes.io/role",
+    );
+
+    let excluded = || labels(json!({"node.kubernetes.io/exclude-from-external-load-balancers": ""}));
+    check(update("nodes", "n1", excluded(), labels(json!({}))), "");
+
+    check(
+        update("nodes", "n1", labels(json!({})), excluded()),
+        "is not allowed to modify labels: node.kubernetes.io/exclude-from-external-load-balancers",
     );
 
     check(

@@ -5,7 +5,7 @@ use crate::filters::bodies;
 use crate::resources::catalog::ServedKind;
 use crate::resources::status::ApiError;
 use crate::resources::storage::codec::{ResponseContent, StorageCodec};
-use access::node::{NodeRelations, PodFilter, PodLookup, RelatedKind, RelationGraph};
+use access::node::{EXCLUDED_FROM_BALANCERS, NodeRelations, PodFilter, PodLookup, RelatedKind, RelationGraph};
 use memchr::memmem::Finder;
 use mvcc::Entry;
 use raft_store::Store;
@@ -58,6 +58,15 @@ impl RelationGraph for NodeGraph {
             && self
                 .relations
                 .relates_with(&*self.pods, node, kind, (namespace, name))
+    }
+
+    fn serves_ingresses(&self, node: &str) -> bool {
+        let view = self.pods.store.view();
+
+        view.find("nodes", "", node).is_some_and(|node| {
+            let mut labels = node.object.labels.iter();
+            labels.all(|(name, _)| **name != *EXCLUDED_FROM_BALANCERS)
+        })
     }
 }
 
