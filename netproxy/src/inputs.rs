@@ -125,16 +125,13 @@ impl ProxyInputs {
         self.is_leaving = node.metadata.deletion_timestamp.is_some()
             || taints.any(|taint| taint.key == "ToBeDeletedByClusterAutoscaler");
 
-        let zone = node
-            .metadata
-            .labels
-            .as_ref()
-            .and_then(|labels| labels.get("topology.kubernetes.io/zone"));
+        let label = |name: &str| node.metadata.labels.as_ref()?.get(name);
+        let zone = label("topology.kubernetes.io/zone").cloned().unwrap_or_default();
+        let is_excluded = label(crate::views::EXCLUDED_FROM_BALANCERS).is_some();
 
-        let zone = zone.cloned().unwrap_or_default();
-
-        if zone != self.state.zone {
+        if zone != self.state.zone || is_excluded != self.state.is_excluded {
             self.state.zone = zone;
+            self.state.is_excluded = is_excluded;
             self.mark_all_changed();
         }
     }

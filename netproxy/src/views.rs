@@ -16,6 +16,9 @@ use tokio_util::sync::CancellationToken;
 use crate::model::{BALANCER_ADDRESSES, IpFamily};
 
 pub const NAMESPACES: ResourceType = ResourceType::cluster("", "v1", "namespaces", "Namespace");
+/// The label of a node that has no load balancers and serves no Ingresses.
+pub const EXCLUDED_FROM_BALANCERS: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
+
 pub const NODES: ResourceType = ResourceType::cluster("", "v1", "nodes", "Node");
 pub const SERVICES: ResourceType = ResourceType::namespaced("", "v1", "services", "Service");
 
@@ -191,10 +194,7 @@ impl From<UntypedObject> for Node {
             .iter()
             .any(|found| found["type"] == "Ready" && found["status"] == "True");
 
-        let is_used = is_ready
-            && !metadata
-                .labels
-                .contains_key("node.kubernetes.io/exclude-from-external-load-balancers");
+        let is_used = is_ready && !metadata.labels.contains_key(EXCLUDED_FROM_BALANCERS);
 
         let internal = items(&status["addresses"])
             .iter()

@@ -450,18 +450,16 @@ fn spawn_features(
     let metrics = metrics.proxy.clone();
     let node_ports = openings.ranges.clone();
 
-    let serve = move |stop| {
-        ingress::serve(
-            client.clone(),
-            ingress::IngressProxyOptions {
-                addresses: addresses.clone(),
-                node_ports: node_ports.clone(),
-                logs_requests,
-                metrics: metrics.clone(),
-            },
-            stop,
-        )
+    let name = node.name.clone();
+
+    let options = move || ingress::IngressProxyOptions {
+        addresses: addresses.clone(),
+        node_ports: node_ports.clone(),
+        logs_requests,
+        metrics: metrics.clone(),
     };
+
+    let serve = move |stop| ingress::serve(client.clone(), name.clone(), options.clone(), stop);
 
     if node.features.has(OptionalComponent::Ingress) {
         tasks.spawn(restarting("ingress-proxy", stop.clone(), serve).map(drop));

@@ -60,9 +60,9 @@ pub struct CompiledConfig {
     pub policy: IngressPolicy,
     #[serde(skip_serializing_if = "is_default")]
     pub settings: ListenerSettings,
-    /// Whether the Ingress is served although a protecting annotation is not applied.
+    /// Whether rules are left out, because their host belongs to another namespace. Only the leader reads it.
     #[serde(skip_serializing_if = "is_default")]
-    pub is_unprotected: bool,
+    pub is_refused: bool,
     /// The bytes that it counts against the limit of its namespace. Only the leader reads it.
     #[serde(skip_serializing_if = "is_default")]
     pub weight: usize,
@@ -335,30 +335,6 @@ impl CompiledConfig {
             .chain(&self.streams)
             .map(of_route)
             .fold(0, usize::saturating_add)
-    }
-
-    /// Makes all rules answer 503.
-    pub fn closed(mut self) -> Self {
-        for rule in self.routes.iter_mut().flat_map(|route| &mut route.rules) {
-            let backends = vec![BackendConfig {
-                weight: 1,
-                ..BackendConfig::default()
-            }];
-
-            *rule = RouteRule {
-                matches: std::mem::take(&mut rule.matches),
-                backends,
-                is_closed: true,
-                ..RouteRule::default()
-            };
-        }
-
-        Self {
-            streams: Vec::new(),
-            policy: IngressPolicy::default(),
-            is_unprotected: false,
-            ..self
-        }
     }
 
     pub fn encode(&self) -> String {

@@ -4,6 +4,7 @@
 //!
 //! A key of the work queue has the namespace of its object, by which the keys take turns. Its name is the object's kind and key.
 
+mod admissions;
 mod annotations;
 mod attach;
 mod backend_tls;
@@ -13,11 +14,13 @@ mod context;
 mod fields;
 mod gateways;
 mod ingresses;
+pub(crate) mod meaning;
 mod plan;
 mod planner;
 mod routes;
 mod settings;
 mod shares;
+pub(crate) mod traits;
 mod withdrawal;
 mod write;
 
@@ -40,8 +43,11 @@ use netproxy::views::{CacheGroup, NAMESPACES, SERVICES, UntypedObject, items};
 use tokio_util::sync::CancellationToken;
 
 use crate::config::{CompiledConfig, SOURCE};
+pub(crate) use admissions::admissions;
+pub(crate) use claims::wildcard;
 use context::GATEWAY_GROUP;
 pub(crate) use context::{CachedObject, PlanInputKind};
+pub(crate) use ingresses::IngressPath;
 pub use ingresses::foreign_because;
 use plan::CLASS;
 pub use plan::CONTROLLER;
@@ -50,7 +56,8 @@ pub(crate) use plan::name_of;
 pub(crate) use planner::{IngressPlanner, ObjectPlan};
 use withdrawal::WithdrawalCause;
 pub use withdrawal::{NO_LONGER_SERVED, NOT_SERVED_SINCE, STATUS_MANAGER};
-use write::{PROTECTION, PlanWriter};
+pub use write::ConfigState;
+use write::PlanWriter;
 
 const DEFINITIONS: ResourceType = ResourceType::cluster(
     "apiextensions.k8s.io",
@@ -131,34 +138,6 @@ pub fn held_hosts(secret: &UntypedObject) -> Option<(ObjectKey, BTreeSet<String>
     ))
 }
 
-/// What the metadata of a stored configuration says about an Ingress.
-pub struct CompiledIngress {
-    /// The Ingress.
-    pub ingress: ObjectKey,
-    /// Whether it is served without a protection that its annotations ask for.
-    pub is_unprotected: bool,
-    /// Whether rules return 503, because an annotation or a path cannot be applied.
-    pub is_closed: bool,
-}
-
-impl CompiledIngress {
-    /// The Secret that has the configuration of an Ingress, if Kontiki serves that.
-    pub fn secret(ingress: &ObjectKey) -> ObjectKey {
-        ObjectKey::new(INGRESS_NAMESPACE, plan::name_of(PlanInputKind::Ingress, ingress))
-    }
-
-    /// Reads the labels of that Secret, which are available without decrypting it.
-    pub fn new<'a>(ingress: ObjectKey, mut labels: impl Iterator<Item = (&'a str, &'a str)>) -> Self {
-        let state = labels.find_map(|(name, value)| (name == PROTECTION).then_some(value));
-
-        Self {
-            ingress,
-            is_unprotected: state == Some("ignored"),
-            is_closed: state == Some("closed"),
-        }
-    }
-}
-
 fn ingress_of(secret: &ObjectMetadata) -> Option<ObjectKey> {
     let (namespace, name) = secret
         .annotations
@@ -195,6 +174,7 @@ async fn run(client: Client, stop: CancellationToken) {
     )
     .await;
 
+    admissions::admit_present_guests(&client).await;
     let queue = WorkQueue::with_retry_max(RETRY * 5);
     let recorder = EventRecorder::start(client.clone(), COMPONENT, EventApi::Count, stop.clone());
 

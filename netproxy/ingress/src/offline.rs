@@ -1,4 +1,4 @@
-//! The controller and the table of a proxy without an API server and without sockets, for tests and fuzzing.
+//! The controller and the table of a proxy without an API server and without sockets, for reviews, tests and fuzzing.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -37,6 +37,10 @@ pub struct ReportedStatus {
     pub status: Value,
     /// The reasons and messages of its events.
     pub warnings: Vec<(&'static str, String)>,
+    /// Why rules of an Ingress answer 503.
+    pub closed_because: Option<String>,
+    /// Whether a rule redirects HTTP to HTTPS.
+    pub redirects_to_https: bool,
 }
 
 impl Default for OfflineIngress {
@@ -92,15 +96,19 @@ impl OfflineIngress {
                 ..
             } = self.planner.plan(&key, &filled).expect("a kind with plans");
 
-            if !plan.keeps_config {
-                self.store(&name, old.as_deref(), plan.config.as_ref());
-            }
+            self.store(&name, old.as_deref(), plan.config.as_ref());
+            let routes = plan.config.iter().flat_map(|config| &config.routes);
+            let redirects_to_https = routes
+                .flat_map(|route| &route.rules)
+                .any(|rule| rule.redirects_to_https);
 
             self.outcomes.insert(
                 key.name.clone(),
                 ReportedStatus {
                     status: plan.status,
                     warnings: plan.warnings,
+                    closed_because: plan.closed_because,
+                    redirects_to_https,
                 },
             );
 

@@ -37,6 +37,9 @@ pub struct ServiceModel {
     pub openings: NodeExposure,
     /// The zone of this node.
     pub zone: String,
+    /// Whether this node is excluded from load balancers. It then has no ingress proxy, and leaves the packets for the addresses
+    /// of Ingresses to the nodes that have them.
+    pub is_excluded: bool,
     services: BTreeMap<ServiceId, Service>,
     /// The Services that do not fit the budget of their namespace. They claim no address.
     left_out: BTreeMap<ServiceId, Service>,
@@ -278,6 +281,10 @@ impl ServiceModel {
         let Some(service) = self.services.get(id) else {
             return Vec::new();
         };
+
+        if service.is_ingress && self.is_excluded {
+            return Vec::new();
+        }
 
         let by_port = self.by_port(id);
         let mut frontends = Vec::new();

@@ -13,7 +13,7 @@ shows '*default*' kubectl get serviceaccounts
 site web server-0
 site api agent-0
 kubectl create ingress other --class other --rule 'other.example/*=web:80' >/dev/null
-kubectl create ingress shop --rule 'shop.example/*=web:80,tls=shop' --rule 'shop.example/api*=api:80' >/dev/null
+kubectl create ingress shop --rule 'shop.example/*=web:80' --rule 'shop.example/api*=api:80' >/dev/null
 shows '172.30.0.101 172.30.0.1' field ingress/shop '.status.loadBalancer.ingress[*].ip'
 shows 'web' shop shop.example
 shows 'api' shop shop.example/api/
@@ -30,6 +30,7 @@ shows '*egress-10.244*' on agent-0 nft list table ip kontiki-policy
 shows '*Name:?dns.example?Address: 10.96.0.10*' kubectl exec api -- nslookup -type=a dns.example
 shows '*coredns-custom: a.override: ?whoami? has no effect*' "$KONTIKI" status --kubeconfig "$KUBECONFIG"
 remove networkpolicy dns
+change ingress/shop '{tls: [{hosts: [shop.example], secretName: shop}]}'
 shows '*cannot use the Secret default/shop*' kubectl describe ingress shop
 for unit in first renewed; do
     certify $unit
@@ -53,19 +54,37 @@ shows '*kontiki_ingress_requests_total{service="default/api",code="200"}*' on ag
 shows '*172.30.0.254*/api/*default/api*' grep 'ingress request' agent-0/kontiki.log
 
 status() { "$KONTIKI" status --kubeconfig "$KUBECONFIG"; }
-annotations() { "$KONTIKI" config set "ingress-annotations=$1" --kubeconfig "$KUBECONFIG" >/dev/null; }
 kubectl annotate ingress shop nginx.ingress.kubernetes.io/auth-{type=basic,secret=users} >/dev/null
 shows '*cannot be applied*' shop https://shop.example
 shows '*answers 503*the Secret default/users does not exist*' kubectl describe ingress shop
-shows '*Ingresses answer 503*default/shop*' status
-annotations warn
-shows 'web' shop shop.example
-shows '*served without the protection*default/shop*' status
+shows '*degraded*Ingresses answer 503*default/shop*' status
 kubectl create secret generic users --from-literal "auth=ada:$(openssl passwd -apr1 right)" >/dev/null
-annotations apply
 shows 'authentication is required' shop https://shop.example -u ada:wrong
 shows 'web' shop https://shop.example -u ada:right
 shows 'No resources*' kubectl -n kontiki-ingress get secrets -l kontiki.local/protection
+
+# Another namespace gets a path of the host only after the owner has admitted it.
+kubectl create namespace guest >/dev/null
+kubectl -n guest create ingress moved --rule 'shop.example/old*=none:80' \
+    --annotation nginx.ingress.kubernetes.io/permanent-redirect=https://new.example/ >/dev/null
+shows '*belongs to another namespace*guest/moved*' status
+shows '401' shop https://shop.example/old -o /dev/null -w '%{http_code}'
+kubectl annotate ingress shop kontiki.local/share-hosts-with=guest >/dev/null
+shows '301' shop https://shop.example/old -o /dev/null -w '%{http_code}'
+remove -n guest ingress/moved
+
+# A node that is excluded from load balancers gets no keys, and its pods reach the Ingresses through the other nodes.
+excluded=node.kubernetes.io/exclude-from-external-load-balancers
+as_agent() { kubectl --as system:node:agent-0 --as-group system:nodes "$@"; }
+kubectl label node agent-0 $excluded=true >/dev/null
+shows '*Forbidden*serves no Ingress*' as_agent -n kontiki-ingress get secrets
+shows '*not allowed to modify labels*' as_agent label node agent-0 $excluded-
+shows '*stopping its ingress proxy*' cat agent-0/kontiki.log
+kubectl create ingress plain --rule 'plain.example/*=web:80' >/dev/null
+shows 'web' kubectl exec api -- wget -qO- -T 2 --header 'Host: plain.example' http://172.30.0.1/
+remove ingress plain
+kubectl label node agent-0 $excluded- >/dev/null
+shows 'web' shop https://shop.example -u ada:right
 
 # A response that is in progress when the node's process stops is completed.
 kubectl exec web -- sh -c 'printf "#!/bin/sh\necho; echo begun; sleep 3; echo ended" >/w/cgi-bin/slow; chmod +x /w/cgi-bin/slow'

@@ -164,7 +164,12 @@ pub struct SourceRanges(Vec<IpRange>);
 
 impl AccessRules {
     pub fn restricts(&self) -> bool {
-        self.allowed.is_some() || !self.denied.0.is_empty() || self.needs_requests()
+        self.refuses() || self.needs_requests()
+    }
+
+    /// Whether some clients are refused however few requests they send.
+    pub fn refuses(&self) -> bool {
+        self.allowed.is_some() || !self.denied.0.is_empty() || self.authenticates()
     }
 
     pub fn authenticates(&self) -> bool {

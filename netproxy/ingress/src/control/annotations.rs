@@ -1,5 +1,6 @@
 //! Reads the annotations of ingress-nginx. `access` and `traffic` take those that they apply from an [`AnnotationReader`], which reports all
-//! that are invalid or left over. If such an annotation protects, the rules of the Ingress answer 503.
+//! that are invalid or left over, also those of other controllers. Unless such an annotation only tunes, the rules of the Ingress
+//! answer 503.
 //!
 //! Upstream: `k8s.io/ingress-nginx/internal/ingress/annotations`.
 
@@ -11,58 +12,12 @@ use std::sync::Arc;
 
 use netproxy::views::UntypedObject;
 
-use super::context::NGINX;
+use super::meaning::{self, AnnotationMeaning, IGNORED, NGINX, boolean, list};
 use super::plan::PlanProblem;
-use crate::config::{BackendTls, ClientAuth, IngressPolicy, SourceRanges};
+use crate::config::{BackendTls, ClientAuth, IngressPolicy};
 
-/// The annotation with the names of the annotations that an Ingress can do without.
-const IGNORED: &str = "kontiki.local/ignore-annotations";
-
-const FOREIGN: [&str; 6] = [
-    NGINX,
-    "ingress.kubernetes.io/",
-    "nginx.org/",
-    "nginx.com/",
-    "appprotect.f5.com/",
-    "traefik.",
-];
-
-/// Parts of the names of annotations that protect. Unknown and misspelt annotations count too.
-const PROTECTING: [&str; 22] = [
-    "allowed-hosts",
-    "allowlist",
-    "app-protect",
-    "auth",
-    "backend-protocol",
-    "denylist",
-    "jwt",
-    "limit",
-    "middlewares",
-    "modsecurity",
-    "owasp",
-    "passthrough",
-    "policies",
-    "proxy-ssl-name",
-    "proxy-ssl-secret",
-    "proxy-ssl-verify",
-    "satisfy",
-    "snippet",
-    "source-range",
-    "tls.options",
-    "whitelist",
-    "force-ssl-redirect",
-];
-
-/// The exceptions, whose absence admits no further client.
-const TUNING: [&str; 7] = [
-    "auth-cache",
-    "auth-keepalive",
-    "auth-realm",
-    "enable-global-auth",
-    "limit-rate",
-    "modsecurity-transaction-id",
-    "proxy-ssl-verify-depth",
-];
+/// The reason of the event about an annotation that closes an Ingress because Kontiki does not know it.
+pub const UNSUPPORTED: &str = "UnsupportedAnnotation";
 
 /// What the annotations of an Ingress ask for.
 #[derive(Default)]
@@ -71,7 +26,6 @@ pub struct IngressAnnotations {
     pub client_auth: Option<Arc<ClientAuth>>,
     pub backend_tls: Option<BackendTls>,
     pub is_grpc: bool,
-    pub has_patterns: bool,
     pub is_passthrough: bool,
     pub forces_https: bool,
     pub app_root: Option<String>,
@@ -90,34 +44,15 @@ pub struct AnnotationReader<'a> {
     unread: BTreeMap<&'a str, &'a str>,
     /// Those about protecting annotations come first.
     pub warnings: Vec<AnnotationWarning>,
-    /// Whether a protecting annotation is not applied.
+    /// Whether an annotation is not applied that does more than tune.
     pub lacks_protection: bool,
 }
 
 impl<'a> AnnotationReader<'a> {
     pub fn of(ingress: &'a UntypedObject) -> Self {
-        let all = &ingress.metadata.annotations;
-
-        let mut unread: BTreeMap<_, _> = all
-            .iter()
-            .map(|(name, value)| (name.as_str(), value.trim()))
-            .collect();
-
-        unread.retain(|name, _| FOREIGN.iter().any(|prefix| name.starts_with(prefix)));
-
-        // Charts repeat annotations with the former prefix.
-        unread.retain(|name, value| {
-            all.get(&format!("nginx.{name}"))
-                .is_none_or(|twin| twin.trim() != *value)
-        });
-
-        for name in all.get(IGNORED).into_iter().flat_map(|names| list(names)) {
-            unread.remove(name);
-        }
-
         Self {
             ingress,
-            unread,
+            unread: meaning::for_controllers(ingress),
             warnings: Vec::new(),
             lacks_protection: false,
         }
@@ -130,15 +65,10 @@ impl<'a> AnnotationReader<'a> {
             .remove_entry(format!("{NGINX}{name}").as_str())
             .filter(|(_, value)| !value.is_empty())?;
 
+        let closes = AnnotationMeaning::of(name, value) != AnnotationMeaning::Tuning;
+
         parse(value)
-            .map_err(|why| {
-                self.report(
-                    "InvalidAnnotation",
-                    name,
-                    has_protecting_name(name),
-                    &format!("is invalid: {why}"),
-                )
-            })
+            .map_err(|why| self.report("InvalidAnnotation", name, closes, &format!("is invalid: {why}")))
             .ok()
     }
 
@@ -171,51 +101,42 @@ impl<'a> AnnotationReader<'a> {
 
     /// The unread annotations that protect.
     pub fn protections(&self) -> impl Iterator<Item = (&'a str, &'a str)> {
-        self.unread
-            .iter()
-            .map(|(name, value)| (*name, *value))
-            .filter(|(name, value)| protects(name, value))
+        let all = self.unread.iter().map(|(name, value)| (*name, *value));
+
+        all.filter(|(name, value)| {
+            !matches!(
+                AnnotationMeaning::of(name, value),
+                AnnotationMeaning::Tuning | AnnotationMeaning::Routing
+            )
+        })
     }
 
-    /// Takes the lists of allowed addresses that exclude none.
-    pub fn skip_open_ranges(&mut self) {
-        let is_open = |value| SourceRanges::parse(value).is_ok_and(|ranges| ranges.contains_all());
+    /// Takes the annotations with which other controllers serve an Ingress only over HTTPS. Returns whether there was one.
+    pub fn take_https_only(&mut self) -> bool {
+        let count = self.unread.len();
 
         self.unread
-            .retain(|name, value| !(name.ends_with("/whitelist-source-range") && is_open(value)));
+            .retain(|name, value| AnnotationMeaning::of(name, value) != AnnotationMeaning::HttpsOnly);
+
+        self.unread.len() < count
     }
 
     pub fn report_unread(&mut self) {
         for (name, value) in std::mem::take(&mut self.unread) {
-            let reason = if protects(name, value) {
-                "UnsupportedAnnotation"
-            } else {
-                "IgnoredAnnotation"
-            };
-
-            self.report(
-                reason,
-                name,
-                protects(name, value),
-                "is not supported, or depends on an annotation that is missing",
-            );
+            let closes = AnnotationMeaning::of(name, value) != AnnotationMeaning::Tuning;
+            let reason = if closes { UNSUPPORTED } else { "IgnoredAnnotation" };
+            let what = "is not supported, or depends on an annotation that is missing";
+            self.report(reason, name, closes, what);
         }
     }
 
     /// Reports the unread annotations without closing any rule.
     pub fn ignore_unread(&mut self, why: &str) {
-        for (name, value) in std::mem::take(&mut self.unread) {
-            let warning = AnnotationWarning {
+        for name in std::mem::take(&mut self.unread).into_keys() {
+            self.warnings.push(AnnotationWarning {
                 annotation: name.to_owned(),
                 problem: ("IgnoredAnnotation", format!("{name} has no effect; {why}")),
-            };
-
-            if protects(name, value) {
-                self.lacks_protection = true;
-                self.warnings.insert(0, warning);
-            } else {
-                self.warnings.push(warning);
-            }
+            });
         }
     }
 
@@ -226,7 +147,7 @@ impl<'a> AnnotationReader<'a> {
         };
 
         if closes {
-            let fix = format!("To serve it without this protection, list the annotation in {IGNORED}");
+            let fix = format!("If it is safe without the annotation, list that in {IGNORED}");
             let message = format!("this Ingress answers 503, because {name} {what}. {fix}");
             self.lacks_protection = true;
             self.warnings.insert(0, warning(message));
@@ -235,30 +156,6 @@ impl<'a> AnnotationReader<'a> {
             self.warnings.push(warning(message));
         }
     }
-}
-
-fn has_protecting_name(name: &str) -> bool {
-    let name = name.to_ascii_lowercase();
-    PROTECTING.iter().any(|part| name.contains(part)) && !TUNING.iter().any(|part| name.contains(part))
-}
-
-fn protects(name: &str, value: &str) -> bool {
-    match name.ends_with("router.entrypoints") {
-        true => list(value).any(|port| !matches!(port, "web" | "websecure")),
-        false => has_protecting_name(name) && !matches!(value, "" | "false" | "off" | "HTTP"),
-    }
-}
-
-fn boolean(value: &str) -> Option<bool> {
-    match value.to_ascii_lowercase().as_str() {
-        "true" | "t" | "1" | "on" => Some(true),
-        "false" | "f" | "0" | "off" => Some(false),
-        _ => None,
-    }
-}
-
-fn list(value: &str) -> impl Iterator<Item = &str> {
-    value.split(',').map(str::trim).filter(|item| !item.is_empty())
 }
 
 /// The name of a header, a method or a cookie.

@@ -38,7 +38,8 @@ pub fn wildcard(host: &str) -> Option<String> {
         .map(|(_, domain)| format!("*.{domain}"))
 }
 
-fn filed_under(host: &str) -> impl Iterator<Item = String> {
+/// The topics under which a claim for a host is found.
+pub fn filed_under(host: &str) -> impl Iterator<Item = String> {
     [
         Some(format!("host={host}")),
         wildcard(host).map(|wildcard| format!("below={wildcard}")),

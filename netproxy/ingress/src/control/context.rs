@@ -14,14 +14,13 @@ use netproxy::views::{self, NAMESPACES, SERVICES, UntypedObject, items, text};
 use serde::Deserialize;
 
 use super::claims::{self, HostClaim, HostClaims};
+use super::traits::IngressTraits;
 use crate::certificates;
 use crate::config::{KEY, SECRETS};
 
 pub const GATEWAY_GROUP: &str = "gateway.networking.k8s.io";
 /// The ConfigMap in kube-system with the settings of the cluster.
 pub const SETTINGS: &str = "kontiki-settings";
-/// The prefix of the annotations of ingress-nginx.
-pub const NGINX: &str = "nginx.ingress.kubernetes.io/";
 /// The keys of Secrets and ConfigMaps that plans read. Other values are cached only if they can be the hash of a password.
 const READ_KEYS: [&str; 6] = ["auth", "ca.crl", "ca.crt", "tls.crt", "tls.key", KEY];
 const HASH_BYTES_MAX: usize = 256;
@@ -135,6 +134,7 @@ pub struct CachedObject {
     ports: OnceLock<BTreeMap<String, usize>>,
     key_problem: OnceLock<Option<String>>,
     names: OnceLock<Vec<String>>,
+    traits: OnceLock<Box<IngressTraits>>,
 }
 
 impl From<UntypedObject> for CachedObject {
@@ -155,6 +155,7 @@ impl From<UntypedObject> for CachedObject {
             ports: OnceLock::new(),
             key_problem: OnceLock::new(),
             names: OnceLock::new(),
+            traits: OnceLock::new(),
         }
     }
 }
@@ -207,6 +208,12 @@ impl CachedObject {
         self.names.get_or_init(|| certificates::names(&self.object))
     }
 
+    /// What an Ingress means for the others of its hosts.
+    pub fn traits(&self) -> &IngressTraits {
+        self.traits
+            .get_or_init(|| Box::new(IngressTraits::of(&self.object)))
+    }
+
     /// Why the pair of a Secret cannot be used.
     pub fn key_problem(&self) -> Option<&str> {
         self.key_problem
@@ -250,19 +257,12 @@ impl ObjectView for CachedObject {
             ));
         }
 
-        let names = self
-            .metadata
-            .annotations
-            .keys()
-            .filter_map(|name| name.strip_prefix(NGINX));
+        let has_ingress_fields = ["rules", "tls", "defaultBackend"]
+            .iter()
+            .any(|field| !self.spec[*field].is_null());
 
-        for name in names.filter(|name| matches!(*name, "canary" | "auth-tls-secret")) {
-            let hosts = rules
-                .iter()
-                .map(|rule| text(&rule["host"]))
-                .chain(self.spec["defaultBackend"].is_object().then_some(""));
-
-            groups.extend(hosts.map(|host| format!("{name}={namespace}/{host}")));
+        if has_ingress_fields {
+            groups.extend(self.traits().groups(self));
         }
 
         groups.into_iter().collect()

@@ -1,89 +1,37 @@
 //! Plans Ingresses, and the entrance that they share.
 
+mod class;
+mod closed;
+mod neighbours;
+mod ownership;
+mod paths;
 mod rules;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use controller_runtime::ObjectKey;
 use json_tree::{Value, json};
-use netproxy::model::INGRESS_NAMESPACE;
-use netproxy::views::{UntypedObject, items, text};
+use netproxy::views::{items, text};
 
 use super::annotations::{AnnotationReader, AnnotationWarning, IngressAnnotations, traffic};
 use super::budget::{self, ConfigBudget};
 use super::claims::wildcard;
-use super::context::{PlanContext, PlanInputKind};
-use super::plan::{self, CLASS, CONTROLLER, ConfigPlan, PlanProblem};
-use super::settings::{self, SHARED_HOSTS};
-use super::shares;
-use crate::config::{CertificateConfig, CompiledConfig, INGRESS, ListenerConfig};
+use super::context::{CachedObject, PlanContext, PlanInputKind};
+use super::plan::{self, ConfigPlan, PlanProblem};
+use super::traits::{self, SHARED_WITH, hosts_of, secured};
+use super::{settings, shares};
+use crate::config::{CertificateConfig, CompiledConfig, INGRESS, ListenerSettings};
+pub use class::{TRAEFIK, foreign_because};
+use class::{class_of, disowned, is_ours, missing_class};
+use neighbours::NeighbourAnnotations;
+use ownership::HostStanding;
+pub use paths::IngressPath;
+use rules::listeners;
 
 /// The annotation with the seconds that a backend may take to begin its response.
 const TIMEOUT: &str = "kontiki.local/timeout-seconds";
-/// The class of k3s, which Kontiki serves on request.
-pub const TRAEFIK: &str = "traefik";
 /// Number of warnings about the references and hosts of one Ingress. Each becomes an event.
 const WARNINGS_MAX: usize = 16;
-
-fn listeners() -> [ListenerConfig; 2] {
-    [(80, false), (443, true)].map(|(port, is_tls)| ListenerConfig {
-        address: (INGRESS.to_owned(), port),
-        host: String::new(),
-        is_tls,
-    })
-}
-
-fn class_of(ingress: &UntypedObject) -> Option<&str> {
-    let annotated = ingress
-        .metadata
-        .annotations
-        .get("kubernetes.io/ingress.class")
-        .map(String::as_str);
-
-    ingress.spec["ingressClassName"].as_str().or(annotated)
-}
-
-fn is_ours(context: &PlanContext<'_>, ingress: &UntypedObject) -> bool {
-    disowned(context, ingress).is_none()
-}
-
-fn disowned(context: &PlanContext<'_>, ingress: &UntypedObject) -> Option<String> {
-    let classes = match class_of(ingress) {
-        Some(name) => context
-            .get(PlanInputKind::IngressClass, &ObjectKey::new("", name))
-            .into_iter()
-            .collect::<Vec<_>>(),
-        None => context.all(PlanInputKind::IngressClass),
-    };
-
-    foreign_because(ingress, classes.iter().map(|class| &***class))
-}
-
-/// Why Kontiki leaves an Ingress to other controllers. One without a class is ours while the cluster has no other controller.
-pub fn foreign_because<'a>(
-    ingress: &UntypedObject,
-    mut classes: impl Iterator<Item = &'a UntypedObject>,
-) -> Option<String> {
-    let is_foreign = |class: &&UntypedObject| class.spec["controller"] != CONTROLLER;
-
-    let Some(name) = class_of(ingress) else {
-        let other = classes
-            .filter(is_foreign)
-            .map(|class| &class.metadata.name)
-            .min()?;
-
-        return Some(format!(
-            "it has no class, and the IngressClass {other} belongs to another controller"
-        ));
-    };
-
-    match classes.find(|class| class.metadata.name == name) {
-        None => Some(format!("its IngressClass {name:.253} does not exist")),
-        Some(class) => {
-            is_foreign(&class).then(|| format!("its IngressClass {name} belongs to another controller"))
-        }
-    }
-}
 
 /// The ports 80 and 443 are taken only while an Ingress needs them.
 pub fn entrance(context: &PlanContext<'_>) -> ConfigPlan {
@@ -91,8 +39,10 @@ pub fn entrance(context: &PlanContext<'_>) -> ConfigPlan {
         return ConfigPlan::default();
     }
 
-    let mut settings = settings::of_listeners(context);
-    settings.has_fallback_certificate = settings::applies_annotations(context);
+    let settings = ListenerSettings {
+        has_fallback_certificate: true,
+        ..settings::of_listeners(context)
+    };
 
     let config = CompiledConfig {
         listeners: listeners().into(),
@@ -107,7 +57,7 @@ pub fn entrance(context: &PlanContext<'_>) -> ConfigPlan {
     }
 }
 
-pub fn ingress(context: &PlanContext<'_>, ingress: &UntypedObject) -> ConfigPlan {
+pub fn ingress(context: &PlanContext<'_>, ingress: &CachedObject) -> ConfigPlan {
     if let disowned @ Some(_) = disowned(context, ingress) {
         return ConfigPlan {
             warnings: missing_class(context, ingress).into_iter().collect(),
@@ -116,53 +66,24 @@ pub fn ingress(context: &PlanContext<'_>, ingress: &UntypedObject) -> ConfigPlan
         };
     }
 
-    let restrictions = restrictions_of_traefik(ingress);
-
-    if !restrictions.is_empty() && !settings::applies_annotations(context) && has_added_traefik(context) {
-        let why = format!(
-            "this Ingress is not served, because it may rely on {} for its protection and Kontiki is not Traefik; remove the annotation, or install Traefik",
-            restrictions.join(" and ")
-        );
-
-        let disowned = Some("it may rely on Traefik for its protection".to_owned());
-        let status = json!({"loadBalancer": {"ingress": []}});
-
-        return ConfigPlan {
-            status,
-            warnings: vec![("UnsupportedAnnotation", why)],
-            disowned,
-            ..ConfigPlan::default()
-        };
-    }
-
     let mut compiler = IngressCompiler::new(context, ingress);
 
-    let config = compiler
+    let compiled = compiler
         .config()
         .and_then(|config| shares::admitted(context, config));
 
-    // An Ingress that has grown too large keeps its earlier rules, unless these may be for a host of another namespace.
-    let mut keeps_config = config.is_err() && compiler.refused.is_empty();
-    let mut warnings = compiler.warnings;
-    warnings.splice(..0, config.as_ref().err().cloned());
+    let mut warnings = Vec::new();
+    let mut closed_because = compiler.closed_because.take();
+
+    let config = compiled.unwrap_or_else(|(reason, why)| {
+        let why = format!("this Ingress answers 503, because {why}");
+        closed_because = Some(why.clone());
+        warnings.push((reason, why));
+        closed::config(context, ingress, &compiler.refused, || compiler.claims())
+    });
+
+    warnings.extend(compiler.warnings);
     warnings.extend(summarized(compiler.annotation_warnings));
-    let mut config = config.ok();
-
-    // The earlier rules may lack a protection that the Ingress has now.
-    if keeps_config
-        && compiler.applies_annotations
-        && AnnotationReader::of(ingress).protections().next().is_some()
-    {
-        let name = plan::name_of(PlanInputKind::Ingress, &ingress.metadata.key());
-
-        let stored = context.get(
-            PlanInputKind::CompiledConfig,
-            &ObjectKey::new(INGRESS_NAMESPACE, name),
-        );
-
-        config = stored.and_then(|secret| budget::checked(CompiledConfig::decode(&secret)?.closed()).ok());
-        keeps_config = false;
-    }
 
     let balancer = match plan::addresses(context, INGRESS) {
         Ok(entries) => {
@@ -183,10 +104,10 @@ pub fn ingress(context: &PlanContext<'_>, ingress: &UntypedObject) -> ConfigPlan
     };
 
     ConfigPlan {
-        config,
-        keeps_config,
+        config: Some(config),
         status: json!({"loadBalancer": balancer}),
         warnings,
+        closed_because,
         ..ConfigPlan::default()
     }
 }
@@ -222,72 +143,29 @@ fn summarized(mut warnings: Vec<AnnotationWarning>) -> Vec<PlanProblem> {
     problems
 }
 
-/// The warning for an Ingress whose class does not exist.
-fn missing_class(context: &PlanContext<'_>, ingress: &UntypedObject) -> Option<PlanProblem> {
-    let name = class_of(ingress).filter(|name| {
-        context
-            .get(PlanInputKind::IngressClass, &ObjectKey::new("", *name))
-            .is_none()
-    })?;
-
-    let fix = match name {
-        TRAEFIK => "run `kontiki config set k3s-classes=true`",
-        "nginx" => "create this class with the controller kontiki.local/ingress",
-        _ => "install its controller",
-    };
-
-    let why = format!(
-        "the IngressClass {name:.253} does not exist, so this Ingress may not be served; use the class {CLASS}, or {fix}"
-    );
-
-    Some(("IngressClassNotFound", why))
-}
-
-/// Whether the class `traefik` is from the setting `k3s-classes`. The Ingresses of one that a user has made stay served.
-fn has_added_traefik(context: &PlanContext<'_>) -> bool {
-    context
-        .get(PlanInputKind::IngressClass, &ObjectKey::new("", TRAEFIK))
-        .is_some_and(|class| {
-            class
-                .metadata
-                .labels
-                .get("app.kubernetes.io/managed-by")
-                .is_some_and(|manager| manager == "kontiki")
-        })
-}
-
-/// The annotations of Traefik that may restrict the access to an Ingress of that class.
-fn restrictions_of_traefik(ingress: &UntypedObject) -> Vec<&str> {
-    let is_of_router = |name: &&str| {
-        class_of(ingress) == Some(TRAEFIK) && name.starts_with("traefik.ingress.kubernetes.io/router.")
-    };
-
-    AnnotationReader::of(ingress)
-        .protections()
-        .map(|(name, _)| name)
-        .filter(is_of_router)
-        .collect()
-}
-
 /// Compiles one Ingress.
 struct IngressCompiler<'a> {
     context: &'a PlanContext<'a>,
-    ingress: &'a UntypedObject,
+    ingress: &'a CachedObject,
     budget: ConfigBudget,
     timeout_ms: Option<u64>,
-    applies_annotations: bool,
     annotations: IngressAnnotations,
-    siblings: rules::SiblingIngresses,
+    neighbours: NeighbourAnnotations,
+    /// The hosts under `tls`. An entry without hosts gives the empty one, which stands for all.
+    tls_hosts: BTreeSet<&'a str>,
     /// Whether all rules answer 503.
     is_closed: bool,
+    closed_because: Option<String>,
     annotation_warnings: Vec<AnnotationWarning>,
-    /// The hosts that are left out because other namespaces have them.
+    /// The hosts that other namespaces have.
+    contested: Vec<String>,
+    /// Those of them to which this namespace is not admitted. They are left out.
     refused: BTreeSet<&'a str>,
     warnings: Vec<PlanProblem>,
 }
 
 impl<'a> IngressCompiler<'a> {
-    fn new(context: &'a PlanContext<'a>, ingress: &'a UntypedObject) -> Self {
+    fn new(context: &'a PlanContext<'a>, ingress: &'a CachedObject) -> Self {
         let timeout = ingress
             .metadata
             .annotations
@@ -311,58 +189,75 @@ impl<'a> IngressCompiler<'a> {
             ingress,
             budget: ConfigBudget::default(),
             timeout_ms,
-            applies_annotations: settings::applies_annotations(context),
             annotations: IngressAnnotations::default(),
-            siblings: rules::SiblingIngresses::default(),
+            neighbours: NeighbourAnnotations::default(),
+            tls_hosts: items(&ingress.spec["tls"]).iter().flat_map(hosts_of).collect(),
             is_closed: false,
+            closed_because: None,
             annotation_warnings: Vec::new(),
+            contested: Vec::new(),
             refused: BTreeSet::new(),
             warnings: invalid.into_iter().collect(),
         }
     }
 
     fn config(&mut self) -> Result<CompiledConfig, PlanProblem> {
-        let is_exclusive = settings::refuses_shared_hosts(self.context);
-        let contested = self.contested(is_exclusive);
+        self.claim_hosts();
         let mut reader = AnnotationReader::of(self.ingress);
-        let is_canary = self.applies_annotations && traffic::canary(&mut reader).is_some();
 
-        if is_canary {
+        if traffic::canary(&mut reader).is_some() {
             reader.ignore_unread("a canary has the annotations of the Ingress with the same host and path");
-        } else if self.applies_annotations {
-            self.annotations =
-                traffic::read(self.context, &mut reader, class_of(self.ingress) != Some(TRAEFIK));
+            self.annotation_warnings = reader.warnings;
+            return Ok(CompiledConfig::of(self.ingress));
+        }
 
-            reader.report_unread();
-            self.is_closed = reader.lacks_protection;
-        } else {
-            // The solvers of cert-manager have this annotation, and allow all addresses.
-            reader.skip_open_ranges();
+        let prefers_https = class_of(self.ingress) != Some(TRAEFIK);
+        self.annotations = traffic::read(self.context, &mut reader, prefers_https);
+        reader.report_unread();
+        self.is_closed = reader.lacks_protection;
 
-            reader.ignore_unread(
-                "the Ingress is served without it until `kontiki config set ingress-annotations=apply`",
-            );
+        if self.is_closed {
+            self.closed_because = reader.warnings.first().map(|warning| warning.problem.1.clone());
         }
 
         self.annotation_warnings = reader.warnings;
 
-        if is_canary {
-            return Ok(CompiledConfig::of(self.ingress));
-        }
-
         let certificates = self.certificates()?;
-        let streams = self.streams(&contested)?;
+        let streams = self.streams()?;
 
         budget::checked(CompiledConfig {
-            routes: self.routes(&certificates)?,
+            routes: self.routes()?,
             streams,
             policy: std::mem::take(&mut self.annotations.policy),
-            is_unprotected: reader.lacks_protection && !self.is_closed,
             certificates,
-            contested,
-            is_exclusive,
-            ..CompiledConfig::of(self.ingress)
+            ..self.claims()
         })
+    }
+
+    /// A configuration that has only what the Ingress is to its hosts.
+    fn claims(&self) -> CompiledConfig {
+        let is_guest = self.contested.len() > self.refused.len();
+        let has_guests = self.ingress.metadata.annotations.contains_key(SHARED_WITH);
+
+        // A default backend or a default certificate that goes to another namespace costs no rule with a host.
+        let rules = items(&self.ingress.spec["rules"]);
+        let loses_rule = rules
+            .iter()
+            .any(|rule| self.refused.contains(text(&rule["host"])));
+
+        CompiledConfig {
+            contested: self.contested.clone(),
+            keeps_hosts: true,
+            is_exclusive: !is_guest && !has_guests,
+            is_refused: loses_rule || (rules.is_empty() && !self.refused.is_empty()),
+            ..CompiledConfig::of(self.ingress)
+        }
+    }
+
+    /// Warns about rules that answer 503.
+    fn warn_of_closure(&mut self, problem: PlanProblem) {
+        self.closed_because.get_or_insert_with(|| problem.1.clone());
+        self.warn(problem);
     }
 
     fn warn(&mut self, problem: PlanProblem) {
@@ -371,35 +266,42 @@ impl<'a> IngressCompiler<'a> {
         }
     }
 
-    /// Returns the hosts that other namespaces have, and warns about all that they name.
-    fn contested(&mut self, refuses: bool) -> Vec<String> {
-        let context = self.context;
-        let metadata = &self.ingress.metadata;
-        let spec = &self.ingress.spec;
-        let routed = items(&spec["rules"]).iter().map(|rule| text(&rule["host"]));
+    /// Finds the hosts that other namespaces have, and warns about each refusal.
+    fn claim_hosts(&mut self) {
+        let namespace = &self.ingress.metadata.namespace;
 
-        let named = routed
-            .chain(secured(self.ingress).flat_map(hosts_of))
-            .chain(spec["defaultBackend"].is_object().then_some(""));
+        for host in traits::named_hosts(self.ingress) {
+            let shown = ownership::shown(host);
 
-        let name = plan::name_of(PlanInputKind::Ingress, &metadata.key());
-        let mut contested = Vec::new();
+            let problem = match ownership::standing(self.context, self.ingress, host) {
+                HostStanding::Owner { refused: None } => continue,
+                HostStanding::Owner { refused: Some(other) } => (
+                    "HostConflict",
+                    format!(
+                        "an Ingress in the namespace {other} also names the host {shown}, and is refused; to admit it, list {other} in the annotation {SHARED_WITH}"
+                    ),
+                ),
+                HostStanding::Guest => {
+                    self.contested.push(host.to_owned());
+                    continue;
+                }
+                HostStanding::Refused { owner } => {
+                    self.contested.push(host.to_owned());
+                    self.refused.insert(host);
 
-        for host in named.collect::<BTreeSet<_>>() {
-            let Some(rival) = context.rival(host, &metadata.namespace) else {
-                continue;
+                    (
+                        "HostRefused",
+                        format!(
+                            "the host {shown} is not served for this Ingress, because it belongs to the namespace {owner}; choose another host, or have {namespace} listed in the annotation {SHARED_WITH} of an Ingress there"
+                        ),
+                    )
+                }
             };
 
-            let yields = context.claims.yields(&name, host, rival);
-            contested.extend(yields.then(|| host.to_owned()));
-            self.refused.extend((yields && refuses).then_some(host));
-
             if !(host.is_empty() && self.needs_no_default()) {
-                self.warn(conflict(host, &rival.by.namespace, (yields, refuses)));
+                self.warn(problem);
             }
         }
-
-        contested
     }
 
     /// Whether each rule has a host that one of the certificates without hosts names. It then does not matter which namespace
@@ -480,51 +382,5 @@ impl<'a> IngressCompiler<'a> {
         }
 
         Ok(certificates)
-    }
-}
-
-/// The entries of `spec.tls` that name a Secret.
-fn secured(ingress: &UntypedObject) -> impl Iterator<Item = &Value> {
-    items(&ingress.spec["tls"])
-        .iter()
-        .filter(|tls| tls["secretName"].is_string())
-}
-
-fn hosts_of(tls: &Value) -> impl Iterator<Item = &str> {
-    let hosts = items(&tls["hosts"]);
-    hosts.iter().map(text).chain(hosts.is_empty().then_some(""))
-}
-
-/// The warning about a host that an Ingress of another namespace names too, directly or by a wildcard.
-fn conflict(host: &str, namespace: &str, (yields, refuses): (bool, bool)) -> PlanProblem {
-    let host = if host.is_empty() {
-        "* (rules and certificates without a host)"
-    } else {
-        host
-    };
-
-    let setting = format!("the cluster setting {SHARED_HOSTS}");
-
-    match (yields, refuses) {
-        (true, true) => (
-            "HostRefused",
-            format!(
-                "the host {host} is not served for this Ingress, because the namespace {namespace} had it first and {setting} is refuse; choose another host"
-            ),
-        ),
-        (true, false) => (
-            "HostConflict",
-            format!("the namespace {namespace} had the host {host} first; the rules of both are merged"),
-        ),
-        (false, true) => (
-            "HostConflict",
-            format!("an Ingress in the namespace {namespace} also names the host {host}, and is refused"),
-        ),
-        (false, false) => (
-            "HostConflict",
-            format!(
-                "an Ingress in the namespace {namespace} also names the host {host} and can receive its requests; {setting}=refuse prevents this"
-            ),
-        ),
     }
 }

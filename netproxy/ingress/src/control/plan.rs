@@ -22,8 +22,6 @@ pub const CLASS: &str = "kontiki";
 #[derive(Default)]
 pub struct ConfigPlan {
     pub config: Option<CompiledConfig>,
-    /// Whether the stored configuration stays as it is, because the new one is too large.
-    pub keeps_config: bool,
     /// The ports of its entrance, if it has one.
     pub ports: BTreeSet<u16>,
     /// The address that its entrance asks for.
@@ -31,6 +29,8 @@ pub struct ConfigPlan {
     /// The fields of its status that this controller sets.
     pub status: Value,
     pub warnings: Vec<PlanProblem>,
+    /// The message of the first warning about rules of an Ingress that answer 503.
+    pub closed_because: Option<String>,
     /// Why an Ingress or a Gateway is not served. What its status has from an earlier plan is then withdrawn.
     pub disowned: Option<String>,
 }

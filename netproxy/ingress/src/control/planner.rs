@@ -147,7 +147,7 @@ impl IngressPlanner {
         let lacks_room = context.lacks_room.get();
 
         // The next plan of the namespace can precede the write of this one.
-        if is_complete && !plan.keeps_config {
+        if is_complete {
             shares.set(&own.name, plan.config.as_ref());
         }
 

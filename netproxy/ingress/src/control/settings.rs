@@ -5,22 +5,12 @@ use controller_runtime::ObjectKey;
 use super::context::{PlanContext, PlanInputKind, SETTINGS};
 use crate::config::{ListenerSettings, SourceRanges};
 
-pub const SHARED_HOSTS: &str = "ingress-shared-hosts";
-
 fn value(context: &PlanContext<'_>, name: &str) -> String {
     let settings = context.get(PlanInputKind::Settings, &ObjectKey::new("kube-system", SETTINGS));
 
     settings
         .and_then(|settings| Some(settings.data.get(name)?.trim().to_owned()))
         .unwrap_or_default()
-}
-
-pub fn refuses_shared_hosts(context: &PlanContext<'_>) -> bool {
-    !matches!(value(context, SHARED_HOSTS).as_str(), "" | "warn")
-}
-
-pub fn applies_annotations(context: &PlanContext<'_>) -> bool {
-    !matches!(value(context, "ingress-annotations").as_str(), "" | "warn")
 }
 
 /// The proxy connects from the network of a node, which the author of an Ingress may otherwise be unable to reach.

@@ -2,19 +2,48 @@
 
 use std::collections::BTreeSet;
 
-use controller_runtime::{Client, DeleteOptions, PatchKind, ResourceType, failure};
+use controller_runtime::{Client, DeleteOptions, ObjectKey, PatchKind, ResourceType, failure};
 use json_tree::{Value, json};
 use netproxy::model::{BALANCER_CONDITION, INGRESS_NAMESPACE};
 use netproxy::views::{NAMESPACES, SERVICES, SLICES, UntypedObject, items, port};
 
-use super::plan::ConfigPlan;
+use super::context::PlanInputKind;
+use super::plan::{self, ConfigPlan};
 use crate::config::{CompiledConfig, KEY, SECRETS, SOURCE};
 
-/// The label of a configuration with a protection that is not applied: `ignored` if its rules are served, or `closed`.
-pub const PROTECTION: &str = "kontiki.local/protection";
+/// The label with the [`ConfigState`] of a configuration, unless that is `Served`.
+const PROTECTION: &str = "kontiki.local/protection";
 const RBAC: &str = "rbac.authorization.k8s.io";
 
 type PlanWriteResult = Result<(), kube::Error>;
+
+/// Whether the rules of an object are served as it asks. The labels of its Secret say so, and are read without decrypting it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ConfigState {
+    /// All of them are.
+    Served,
+    /// Some answer with an error, because something cannot be applied.
+    Closed,
+    /// Some are left out, because their host belongs to another namespace.
+    Refused,
+}
+
+impl ConfigState {
+    /// The Secret with the configuration of an Ingress, a Gateway or a route of this kind, if Kontiki serves that.
+    pub fn secret(kind: &str, object: &ObjectKey) -> Option<ObjectKey> {
+        let kind = PlanInputKind::all().find(|known| known.resource().kind == kind)?;
+        Some(ObjectKey::new(INGRESS_NAMESPACE, plan::name_of(kind, object)))
+    }
+
+    /// Reads the labels of that Secret.
+    pub fn of_labels<'a>(mut labels: impl Iterator<Item = (&'a str, &'a str)>) -> Self {
+        match labels.find(|(name, _)| *name == PROTECTION) {
+            Some((_, "closed")) => Self::Closed,
+            Some((_, "refused")) => Self::Refused,
+            _ => Self::Served,
+        }
+    }
+}
 
 /// Writes the objects of one plan.
 pub struct PlanWriter<'a> {
@@ -98,7 +127,6 @@ impl PlanWriter<'_> {
 
     pub async fn config(&self, plan: &ConfigPlan, present: Option<&UntypedObject>) -> PlanWriteResult {
         match plan.config.as_ref().map(CompiledConfig::encode) {
-            _ if plan.keeps_config => Ok(()),
             wanted if wanted.as_ref() == present.and_then(|secret| secret.data.get(KEY)) => Ok(()),
             Some(wanted) => {
                 let mut secret =
@@ -196,12 +224,13 @@ fn protection(config: &CompiledConfig) -> Option<&'static str> {
     let is_closed = config
         .routes
         .iter()
+        .chain(&config.streams)
         .flat_map(|route| &route.rules)
         .any(|rule| rule.is_closed);
 
     is_closed
         .then_some("closed")
-        .or(config.is_unprotected.then_some("ignored"))
+        .or(config.is_refused.then_some("refused"))
 }
 
 /// Whether a merge patch would change nothing.

@@ -41,10 +41,9 @@ impl OfflineIngress {
 }
 
 /// A cluster with the Service `web` in the namespaces `a`, `b` and `c`.
-fn cluster(shared_hosts: &str) -> OfflineIngress {
+fn cluster() -> OfflineIngress {
     let mut cluster = OfflineIngress::default();
     cluster.apply(&ingress_class());
-    set(&mut cluster, shared_hosts);
 
     for namespace in ["a", "b", "c"] {
         let metadata = json!({"namespace": namespace, "name": "web"});
@@ -53,16 +52,6 @@ fn cluster(shared_hosts: &str) -> OfflineIngress {
     }
 
     cluster
-}
-
-fn set(cluster: &mut OfflineIngress, shared_hosts: &str) {
-    let metadata = json!({"namespace": "kube-system", "name": "kontiki-settings"});
-
-    cluster.apply(
-        &json!({"kind": "ConfigMap", "metadata": metadata, "data": {"ingress-shared-hosts": shared_hosts}}),
-    );
-
-    cluster.settle();
 }
 
 /// Creates the Secret `tls`, with a comment of this length behind the certificate. Returns the certificate.
@@ -87,14 +76,21 @@ fn backend() -> Value {
     json!({"service": {"name": "web", "port": {"number": 80}}})
 }
 
-/// An Ingress from its namespace and its name, which is also the year of its creation, and from words: `HOST/PATH`, `tls-host=HOST`
-/// or `default-backend`.
+/// An Ingress from its namespace and its name, which is also the year of its creation, and from words: `HOST/PATH`, `tls-host=HOST`,
+/// `default-backend` or `shared-with=ENTRIES`.
 fn ingress(key: &str, words: &str) -> Value {
     let (namespace, name) = key.split_once('/').unwrap();
     let mut rules = Vec::new();
     let mut tls = Vec::new();
 
+    let mut annotations = json!({});
+
     for word in words.split_whitespace() {
+        if let Some(entries) = word.strip_prefix("shared-with=") {
+            annotations[crate::SHARED_WITH] = entries.into();
+            continue;
+        }
+
         tls.extend(
             word.strip_prefix("tls-host=")
                 .map(|host| json!({"hosts": [host], "secretName": "tls"})),
@@ -108,7 +104,7 @@ fn ingress(key: &str, words: &str) -> Value {
         );
     }
 
-    let metadata = json!({"namespace": namespace, "name": name, "creationTimestamp": format!("{name:0>4}-01-01T00:00:00Z")});
+    let metadata = json!({"namespace": namespace, "name": name, "annotations": annotations, "creationTimestamp": format!("{name:0>4}-01-01T00:00:00Z")});
     let spec = json!({"rules": rules, "tls": tls, "defaultBackend": words.contains("default-backend").then(backend)});
     json!({"kind": "Ingress", "metadata": metadata, "spec": spec})
 }
@@ -132,14 +128,25 @@ fn reasons(cluster: &OfflineIngress, key: &str) -> String {
 fn answers(cluster: &OfflineIngress, url: &str) -> String {
     let (host, path) = url.split_at(url.find('/').unwrap());
 
-    cluster
-        .backend(host, path)
-        .map_or("none".to_owned(), |service| service.replace("/web", ""))
+    let (request, ()) = http::Request::get(path).body(()).unwrap().into_parts();
+    let mut budget = MatchBudget::new(POOLED_MAX.0, POOLED_MAX.1);
+
+    let found = cluster
+        .table
+        .with_hosts(&(INGRESS.to_owned(), 80), host, |hosts| {
+            table::select(hosts, path, &request, &mut budget)
+        });
+
+    match found.unwrap() {
+        None => "none".to_owned(),
+        Some((rule, _)) if rule.config.is_closed => "closed".to_owned(),
+        Some((rule, _)) => rule.backends[0].config.service.replace("/web", ""),
+    }
 }
 
 #[test]
 fn an_ingress_for_traefik_is_served_on_request_and_never_without_its_protection() {
-    let mut cluster = cluster("warn");
+    let mut cluster = cluster();
 
     let check = |cluster: &mut OfflineIngress, annotation: &str, value: &str| {
         let mut object = ingress("a/2001", "x.example/");
@@ -167,57 +174,54 @@ fn an_ingress_for_traefik_is_served_on_request_and_never_without_its_protection(
     class["metadata"] = json!({"name": "traefik"});
     cluster.apply(&class);
 
-    assert_eq!(
-        check(&mut cluster, "router.middlewares", "a-login@kubernetescrd"),
-        "a IgnoredAnnotation"
-    );
-
-    class["metadata"]["labels"] = json!({"app.kubernetes.io/managed-by": "kontiki"});
-    cluster.apply(&class);
-
     for (annotation, value, expected) in [
         ("router.entrypoints", "web, websecure", "a IgnoredAnnotation"),
         (
             "router.middlewares",
             "a-login@kubernetescrd",
-            "none UnsupportedAnnotation",
+            "closed UnsupportedAnnotation",
         ),
         (
             "router.tls.options",
             "a-clients@kubernetescrd",
-            "none UnsupportedAnnotation",
+            "closed UnsupportedAnnotation",
         ),
-        ("router.entrypoints", "internal", "none UnsupportedAnnotation"),
+        ("router.entrypoints", "internal", "closed UnsupportedAnnotation"),
     ] {
         assert_eq!(check(&mut cluster, annotation, value), expected);
     }
 }
 
 #[test]
-fn a_host_of_another_namespace_is_shared_with_warnings_or_refused() {
+fn a_host_of_another_namespace_is_refused_unless_the_owner_admits_it() {
     for (first, second, url, shared, refused) in [
         ("x.example/", "x.example/login", "x.example/login", "b", "a"),
         ("*.example/", "x.example/login", "x.example/login", "b", "a"),
         (
             "x.example/shop",
             "*.example/login",
-            "x.example/login",
+            "y.example/login",
             "b",
             "none",
         ),
         ("*.example/", "*.example/login", "y.example/login", "b", "a"),
         ("default-backend", "/login", "y.example/login", "b", "a"),
     ] {
-        let mut cluster = cluster("warn");
+        let mut cluster = cluster();
         apply(&mut cluster, "a/2001", first);
         apply(&mut cluster, "b/2002", &format!("{second} own.test/"));
 
-        for (setting, answer, reason) in [
-            ("warn", shared, "HostConflict"),
-            ("refuse", refused, "HostRefused"),
-            ("warn", shared, "HostConflict"),
+        let refusal = [refused, "HostConflict", "HostRefused", "b"];
+
+        for (entries, expected) in [
+            ("", refusal),
+            ("c,b", [shared, "", "", "b"]),
+            ("c", refusal),
+            ("*", [shared, "", "", "b"]),
+            ("b/other.example", refusal),
+            ("b/x.example,b/*.example,b/*", [shared, "", "", "b"]),
         ] {
-            set(&mut cluster, setting);
+            apply(&mut cluster, "a/2001", &format!("{first} shared-with={entries}"));
 
             let found = [
                 answers(&cluster, url),
@@ -226,18 +230,74 @@ fn a_host_of_another_namespace_is_shared_with_warnings_or_refused() {
                 answers(&cluster, "own.test/"),
             ];
 
-            assert_eq!(
-                found,
-                [answer, "HostConflict", reason, "b"],
-                "{first}, then {second}: {setting}"
-            );
+            assert_eq!(found, expected, "{first}, then {second}: {entries}");
         }
     }
 }
 
 #[test]
+fn only_the_owner_admits_and_only_to_its_own_host() {
+    let mut cluster = cluster();
+    apply(&mut cluster, "a/2001", "x.example/shop shared-with=b");
+    apply(&mut cluster, "a/2002", "y.example/shop");
+    apply(
+        &mut cluster,
+        "b/2003",
+        "x.example/api y.example/api /wide shared-with=*",
+    );
+    apply(&mut cluster, "c/2004", "x.example/login");
+
+    let urls = [
+        "x.example/api",
+        "y.example/api",
+        "x.example/login",
+        "x.example/wide",
+        "z.test/wide",
+    ];
+    assert_eq!(
+        urls.map(|url| answers(&cluster, url)),
+        ["b", "none", "none", "none", "b"]
+    );
+}
+
+#[test]
+fn the_admissions_keep_all_namespaces_served_whichever_is_planned_first() {
+    let objects = [
+        ingress("a/2001", "x.example/ own.test/"),
+        ingress("b/2002", "x.example/api"),
+        ingress("c/2003", "*.example/wide"),
+    ];
+
+    let decoded: Vec<UntypedObject> = objects
+        .iter()
+        .map(|object| json_tree::from_value(object.clone()).unwrap())
+        .collect();
+    let admissions = crate::control::admissions(&decoded.iter().collect::<Vec<_>>());
+    let values: Vec<&str> = admissions.iter().map(|(_, value)| value.as_str()).collect();
+    assert_eq!(values, ["b/x.example,c/x.example", "a,c", "a,b"]);
+
+    for order in [[0, 1, 2], [1, 2, 0], [2, 1, 0]] {
+        let mut cluster = cluster();
+
+        for at in order {
+            let mut object = objects[at].clone();
+            object["metadata"]["annotations"][crate::SHARED_WITH] = values[at].into();
+            cluster.apply(&object);
+            cluster.settle();
+        }
+
+        let urls = ["x.example/", "x.example/api", "y.example/wide"];
+        assert_eq!(
+            urls.map(|url| answers(&cluster, url)),
+            ["a", "b", "c"],
+            "{order:?}"
+        );
+    }
+}
+
+#[test]
 fn different_hosts_and_the_same_namespace_cause_no_warning() {
-    let mut cluster = cluster("refuse");
+    let mut cluster = cluster();
 
     let all = [
         ("a/2001", "x.example/"),
@@ -253,7 +313,7 @@ fn different_hosts_and_the_same_namespace_cause_no_warning() {
 
 #[test]
 fn the_oldest_claim_keeps_a_host_and_not_the_oldest_ingress() {
-    let mut cluster = cluster("refuse");
+    let mut cluster = cluster();
     apply(&mut cluster, "b/2001", "own.test/");
     apply(&mut cluster, "a/2002", "x.example/");
     apply(&mut cluster, "b/2001", "own.test/ x.example/login");
@@ -276,11 +336,11 @@ fn the_oldest_claim_keeps_a_host_and_not_the_oldest_ingress() {
     );
 }
 
-/// Configurations of an earlier version do not say which namespace has a host.
+/// Two plans can precede the write of either.
 #[test]
 fn of_two_ingresses_that_have_a_host_the_older_keeps_it() {
-    let mut earlier = cluster("warn");
-    let mut cluster = cluster("refuse");
+    let mut earlier = cluster();
+    let mut cluster = cluster();
     apply(&mut earlier, "b/2002", "x.example/login");
     apply(&mut cluster, "a/2001", "x.example/");
 
@@ -305,13 +365,14 @@ fn of_two_ingresses_that_have_a_host_the_older_keeps_it() {
 
 #[test]
 fn refusal_also_covers_certificates_and_rules_without_a_host() {
-    let mut cluster = cluster("warn");
+    let mut cluster = cluster();
     let [own, other] = ["a", "b"].map(|namespace| secret(&mut cluster, namespace, 0));
     apply(&mut cluster, "a/2001", "x.example/shop tls-host=*.example");
     apply(&mut cluster, "b/2002", "/login tls-host=x.example");
 
-    for (setting, certificate, answer) in [("warn", other, "b"), ("refuse", own, "none")] {
-        set(&mut cluster, setting);
+    for (entries, certificate) in [("b", other), ("", own)] {
+        let words = format!("x.example/shop tls-host=*.example shared-with={entries}");
+        apply(&mut cluster, "a/2001", &words);
 
         assert_eq!(
             *cluster
@@ -324,7 +385,7 @@ fn refusal_also_covers_certificates_and_rules_without_a_host() {
 
         assert_eq!(
             ["x.example/login", "y.test/login"].map(|url| answers(&cluster, url)),
-            [answer, "b"]
+            ["none", "b"]
         );
     }
 }
@@ -453,33 +514,27 @@ fn certificates_without_hosts_are_found_by_their_names_and_take_no_host_of_anoth
         // The namespace that gets the requests by a rule without a host is preferred.
         (
             "a/2 / certificate-for=z.test certificate-for=x.example; b/1 certificate-for=x.example,*",
-            "a/2-second DEFAULT a/2",
+            "a/2-second a/2 a/2",
         ),
     ] {
-        for (setting, default) in [("warn", "b/1"), ("refuse", "a/2")] {
-            let mut cluster = cluster(setting);
-            secret(&mut cluster, "a", 0);
+        let mut cluster = cluster();
+        secret(&mut cluster, "a", 0);
 
-            for (key, words) in ingresses.split("; ").filter_map(|one| one.split_once(' ')) {
-                apply_with_certificates(&mut cluster, key, words);
-            }
-
-            let found = ["x.example", "y.example", "z.test"]
-                .map(|host| served(&cluster, host))
-                .join(" ");
-
-            assert_eq!(
-                found,
-                expected.replace("DEFAULT", default),
-                "{setting}: {ingresses}"
-            );
+        for (key, words) in ingresses.split("; ").filter_map(|one| one.split_once(' ')) {
+            apply_with_certificates(&mut cluster, key, words);
         }
+
+        let found = ["x.example", "y.example", "z.test"]
+            .map(|host| served(&cluster, host))
+            .join(" ");
+
+        assert_eq!(found, expected, "{ingresses}");
     }
 }
 
 #[test]
 fn sites_with_their_own_certificates_do_not_compete_for_the_default() {
-    let mut cluster = cluster("refuse");
+    let mut cluster = cluster();
     apply_with_certificates(&mut cluster, "a/1", "x.example/ certificate-for=x.example");
     apply_with_certificates(&mut cluster, "b/2", "y.example/ certificate-for=*.example");
     apply_with_certificates(&mut cluster, "c/3", "z.test/ certificate-for=other.test");
@@ -499,7 +554,7 @@ fn sites_with_their_own_certificates_do_not_compete_for_the_default() {
 
 #[test]
 fn a_further_ingress_for_a_host_does_not_repeat_the_plans_of_the_others() {
-    let mut cluster = cluster("warn");
+    let mut cluster = cluster();
     (0..100).for_each(|at| apply(&mut cluster, &format!("n{at}/{}", 2000 + at), "x.example/"));
     let before = cluster.plans;
     apply(&mut cluster, "a/3000", "x.example/");
@@ -508,8 +563,8 @@ fn a_further_ingress_for_a_host_does_not_repeat_the_plans_of_the_others() {
 
 /// Each entry of `tls` got its own copy of the Secret before the size was checked, which took all memory of the leader.
 #[test]
-fn a_secret_is_copied_once_and_an_ingress_that_is_too_large_keeps_its_rules() {
-    let mut cluster = cluster("warn");
+fn a_secret_is_copied_once_and_an_ingress_that_is_too_large_is_closed() {
+    let mut cluster = cluster();
     let hosts: String = (0..3000).map(|at| format!(" tls-host=h{at}.example")).collect();
     secret(&mut cluster, "a", 500_000);
     apply(&mut cluster, "a/2001", &format!("x.example/ {hosts}"));
@@ -528,12 +583,12 @@ fn a_secret_is_copied_once_and_an_ingress_that_is_too_large_keeps_its_rules() {
         answers(&cluster, "y.example/"),
     ];
 
-    assert_eq!(found, ["SyncFailed", "a", "none"]);
+    assert_eq!(found, ["SyncFailed", "none", "closed"]);
 }
 
 #[test]
 fn an_ingress_has_few_warnings() {
-    let mut cluster = cluster("warn");
+    let mut cluster = cluster();
     let mut ingress = ingress("a/2001", "");
 
     ingress["spec"]["tls"] = (0..3000)
@@ -562,7 +617,7 @@ fn gateway(cluster: &mut OfflineIngress, name: &str, listener: impl Fn(u16) -> V
 
 #[test]
 fn listeners_whose_certificates_do_not_fit_are_not_programmed() {
-    let mut cluster = cluster("warn");
+    let mut cluster = cluster();
     secret(&mut cluster, "a", 300_000);
     let tls = json!({"certificateRefs": [{"group": "", "kind": "Secret", "name": "tls"}]});
 
@@ -587,7 +642,7 @@ fn listeners_whose_certificates_do_not_fit_are_not_programmed() {
 
 #[test]
 fn a_route_that_multiplies_too_far_closes_its_hosts_or_its_listeners() {
-    let mut cluster = cluster("warn");
+    let mut cluster = cluster();
 
     (0..32).for_each(|at| {
         gateway(
@@ -654,11 +709,7 @@ fn a_certificate_of_version_1_is_served_only_with_its_own_key() {
 
 #[test]
 fn the_configurations_of_a_namespace_have_a_limit_together() {
-    let mut cluster = cluster("warn");
-    let metadata = json!({"namespace": "kube-system", "name": "kontiki-settings"});
-
-    cluster
-        .apply(&json!({"kind": "ConfigMap", "metadata": metadata, "data": {"ingress-annotations": "apply"}}));
+    let mut cluster = cluster();
 
     let mut is_served = |key: &str, patterns: usize| {
         let host = key.replace('/', ".");
@@ -671,7 +722,7 @@ fn the_configurations_of_a_namespace_have_a_limit_together() {
         object["metadata"]["annotations"] = json!({"nginx.ingress.kubernetes.io/use-regex": "true"});
         cluster.apply(&object);
         cluster.settle();
-        let is_served = cluster.backend(&host, "/plain").is_some();
+        let is_served = answers(&cluster, &format!("{host}/plain")) != "closed";
         assert_eq!(reasons(&cluster, key).contains("SyncFailed"), !is_served);
         is_served
     };

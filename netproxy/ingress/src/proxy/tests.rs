@@ -5,7 +5,9 @@ mod backends;
 mod cluster;
 mod connections;
 mod gateways;
+mod generated;
 mod limits;
+mod neighbours;
 mod nginx;
 mod traffic;
 

@@ -66,12 +66,8 @@ pub fn ingress_rules(numbers: &mut SplitMix64) {
 }
 
 fn cluster(numbers: &mut SplitMix64) -> Vec<Value> {
-    let data =
-        json!({"ingress-shared-hosts": pick(numbers, &["warn", "refuse"]), "ingress-annotations": "apply"});
-
     let mut objects = vec![
         ingress::ingress_class(),
-        json!({"kind": "ConfigMap", "metadata": {"namespace": "kube-system", "name": "kontiki-settings"}, "data": data}),
         json!({"kind": "GatewayClass", "metadata": {"name": "c"}, "spec": {"controllerName": "kontiki.local/ingress"}}),
     ];
 

@@ -275,11 +275,6 @@ impl Cluster {
 
         cluster.define_gateway_api();
 
-        let settings =
-            json!({"metadata": {"name": "kontiki-settings"}, "data": {"ingress-annotations": "apply"}});
-
-        cluster.create("/api/v1/namespaces/kube-system/configmaps", &settings);
-
         cluster.create(
             "/apis/networking.k8s.io/v1/ingressclasses",
             &ingress::ingress_class(),

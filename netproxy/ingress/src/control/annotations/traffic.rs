@@ -17,8 +17,10 @@ pub fn read(
     prefers_https: bool,
 ) -> IngressAnnotations {
     let rewrite = reader.parsed("rewrite-target", template::checked);
-    let uses_regex = reader.flag("use-regex");
-    let has_patterns = rewrite.is_some() || uses_regex == Some(true);
+
+    // The traits of the Ingress have these two, because they concern other Ingresses too.
+    reader.flag("use-regex");
+    reader.parsed("server-alias", Ok);
 
     let is_url = |target: &String| {
         ["http://", "https://", "$scheme"]
@@ -67,15 +69,17 @@ pub fn read(
         );
     }
 
+    let is_https_only = reader.take_https_only();
+    let forces_redirect = reader.flag("force-ssl-redirect") == Some(true);
+
     IngressAnnotations {
         policy,
         client_auth: client_auth.map(Into::into),
         backend_tls: (protocol.ends_with('S') || is_passthrough)
             .then(|| access::backend_tls(context, reader)),
         is_grpc: protocol.starts_with("GRPC"),
-        has_patterns,
         is_passthrough,
-        forces_https: reader.flag("force-ssl-redirect") == Some(true),
+        forces_https: is_https_only || forces_redirect,
         app_root: reader.parsed("app-root", |path| match path.starts_with('/') && path != "/" {
             true => template::checked(path),
             false => Err("use a path below /".to_owned()),

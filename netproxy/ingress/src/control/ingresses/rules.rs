@@ -1,68 +1,44 @@
-//! Compiles the paths of an Ingress, with its annotations and those that other Ingresses of its namespace set for the same host.
+//! Compiles the rules of an Ingress, with its annotations and what the other Ingresses of each host impose.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use controller_runtime::ObjectKey;
 use json_tree::Value;
-use netproxy::views::{UntypedObject, items, text};
-use values::percent;
+use netproxy::views::{items, text};
 
-use super::{IngressCompiler, hosts_of, is_ours, listeners};
+use super::IngressCompiler;
+use super::neighbours::{CLOSED_BY_NEIGHBOUR, HostOptions};
+use super::paths::{IngressPath, PathContext};
 use crate::config::{
-    ACME_PATH, BackendConfig, Canary, CertificateConfig, ClientAuth, ListenerConfig, PathKind, RouteConfig,
-    RouteMatch, RouteRule,
+    ACME_PATH, BackendConfig, Canary, INGRESS, ListenerConfig, PathKind, RouteConfig, RouteMatch, RouteRule,
 };
-use crate::control::annotations::{AnnotationReader, access, traffic};
+use crate::control::annotations::UNSUPPORTED;
 use crate::control::claims::wildcard;
-use crate::control::context::{CachedObject, PlanInputKind};
 use crate::control::plan::{self, PlanProblem};
+use crate::control::traits;
 
 /// The beginning of the names of the Services with which cert-manager answers challenges.
 const SOLVER: &str = "cm-acme-http-solver-";
-/// The characters that end the literal beginning of a pattern.
-const SPECIAL: [char; 11] = ['\\', '.', '+', '*', '?', '(', '|', '[', '{', '^', '$'];
 
-/// What applies to the rules of one host.
-#[derive(Default)]
-struct HostOptions {
-    redirects_to_https: bool,
-    is_closed: bool,
-    client_auth: Option<Arc<ClientAuth>>,
+/// The listeners of the entrance of all Ingresses.
+pub fn listeners() -> [ListenerConfig; 2] {
+    [(80, false), (443, true)].map(|(port, is_tls)| ListenerConfig {
+        address: (INGRESS.to_owned(), port),
+        is_tls,
+        ..ListenerConfig::default()
+    })
 }
 
-/// What another Ingress contributes. It is read once, however many hosts the two share.
-#[derive(Default)]
-pub struct SiblingIngresses {
-    /// By the name of the Ingress. An error closes the host.
-    client_auths: BTreeMap<String, Result<Option<Arc<ClientAuth>>, ()>>,
-    read_canaries: BTreeSet<String>,
-    /// By host and path. That of a default backend has neither.
-    canaries: BTreeMap<(String, String), (Arc<Canary>, Value)>,
+pub fn places_of(host: &str) -> [(ListenerConfig, String); 2] {
+    listeners().map(|listener| (listener, host.to_owned()))
 }
 
 impl IngressCompiler<'_> {
-    pub(super) fn routes(
-        &mut self,
-        certificates: &[CertificateConfig],
-    ) -> Result<Vec<RouteConfig>, PlanProblem> {
+    pub(super) fn routes(&mut self) -> Result<Vec<RouteConfig>, PlanProblem> {
         let spec = &self.ingress.spec;
         let mut routes = Vec::new();
         let mut hosts = BTreeMap::new();
-
-        let mut secured: BTreeSet<&str> = certificates
-            .iter()
-            .flat_map(|found| found.hosts.iter().chain(&found.names))
-            .map(String::as_str)
-            .collect();
-
-        // These use the certificate of another Ingress.
-        secured.extend(
-            items(&spec["tls"])
-                .iter()
-                .filter(|tls| !tls["secretName"].is_string())
-                .flat_map(hosts_of),
-        );
 
         for given in items(&spec["rules"]) {
             let host = text(&given["host"]);
@@ -71,10 +47,8 @@ impl IngressCompiler<'_> {
                 continue;
             }
 
-            let options = hosts
-                .entry(host)
-                .or_insert_with(|| self.host_options(host, &secured));
-
+            let is_first = !hosts.contains_key(host);
+            let options = hosts.entry(host).or_insert_with(|| self.host_options(host));
             let mut route = self.route(host, options)?;
 
             if let Some(path) = &self.annotations.app_root {
@@ -94,8 +68,24 @@ impl IngressCompiler<'_> {
                 )?);
             }
 
-            for path in items(&given["http"]["paths"]) {
+            for path in traits::paths_of(given) {
                 route.rules.push(self.rule(host, path, options)?);
+            }
+
+            if self.needs_last_rule(given) {
+                let rule = RouteRule {
+                    matches: vec![RouteMatch::default()],
+                    ..RouteRule::default()
+                };
+
+                route.rules.push(self.finished(rule, options)?);
+            }
+
+            if is_first {
+                for path in &options.unserved_paths {
+                    let matches = IngressPath::of(path).closed_matches(true);
+                    route.rules.push(self.budget.take(RouteRule::closed(matches))?);
+                }
             }
 
             routes.push(route);
@@ -103,13 +93,49 @@ impl IngressCompiler<'_> {
 
         if spec["defaultBackend"].is_object() {
             if !self.refused.contains("") {
-                hosts.entry("").or_insert_with(|| self.host_options("", &secured));
+                hosts.entry("").or_insert_with(|| self.host_options(""));
             }
 
             routes.extend(self.default_routes(&hosts)?);
         }
 
+        routes.extend(self.alias_route(&hosts)?);
         Ok(routes)
+    }
+
+    /// Whether the requests for a host that match no path are meant to be restricted or redirected too. A wider rule must not get
+    /// them then.
+    fn needs_last_rule(&self, given: &Value) -> bool {
+        let own = self.ingress.traits();
+        let policy = &self.annotations.policy;
+        let has_effect = self.is_closed || policy.access.restricts() || policy.redirect.is_some();
+        let guards_host = own.has_client_auth || own.host_guard.is_some();
+
+        !self.ingress.spec["defaultBackend"].is_object()
+            && (guards_host || (has_effect && traits::paths_of(given).is_empty()))
+    }
+
+    /// In ingress-nginx, an alias has the rules of all Ingresses of its host. A wider rule would serve it without them.
+    fn alias_route(
+        &mut self,
+        hosts: &BTreeMap<&str, HostOptions>,
+    ) -> Result<Option<RouteConfig>, PlanProblem> {
+        let mut route = RouteConfig::default();
+
+        for alias in traits::aliases(self.ingress) {
+            if !hosts.contains_key(alias) && !self.refused.contains(alias) {
+                route.places.extend(self.places(alias)?);
+            }
+        }
+
+        if route.places.is_empty() {
+            return Ok(None);
+        }
+
+        let why = "the hosts in server-alias answer 503, because aliases are not supported; give each of them its own rules";
+        self.warn_of_closure((UNSUPPORTED, why.to_owned()));
+        route.rules.push(RouteRule::closed(vec![RouteMatch::default()]));
+        Ok(Some(route))
     }
 
     /// Hosts with equal options share one route.
@@ -125,6 +151,7 @@ impl IngressCompiler<'_> {
                 options.redirects_to_https,
                 options.is_closed,
                 options.client_auth.as_ref().map(Arc::as_ptr),
+                options.backend_tls.as_ref().map(Arc::as_ptr),
             );
 
             if let Some(route) = routes.get_mut(*positions.entry(key).or_insert(usize::MAX)) {
@@ -136,8 +163,8 @@ impl IngressCompiler<'_> {
 
             let rule = RouteRule {
                 matches: vec![RouteMatch::default()],
-                backends: vec![self.backend(&self.ingress.spec["defaultBackend"])],
-                canary: self.canary("", ""),
+                backends: vec![self.backend(&self.ingress.spec["defaultBackend"], options)],
+                canary: self.canary("", "", options),
                 ..RouteRule::default()
             };
 
@@ -151,7 +178,7 @@ impl IngressCompiler<'_> {
     }
 
     /// The hosts whose connections go to the backend of `/` without being decrypted.
-    pub(super) fn streams(&mut self, contested: &[String]) -> Result<Vec<RouteConfig>, PlanProblem> {
+    pub(super) fn streams(&mut self) -> Result<Vec<RouteConfig>, PlanProblem> {
         let mut streams = Vec::new();
 
         if !self.annotations.is_passthrough {
@@ -166,16 +193,16 @@ impl IngressCompiler<'_> {
                 .find(|path| matches!(text(&path["path"]), "" | "/"));
 
             let is_own = !host.is_empty()
-                && contested
+                && self
+                    .contested
                     .binary_search_by(|other| other.as_str().cmp(host))
                     .is_err();
 
-            let Some(root) = root.filter(|_| is_own && self.host_options(host, &BTreeSet::new()).is_open())
-            else {
+            let Some(root) = root.filter(|_| is_own && self.host_options(host).is_open()) else {
                 self.is_closed = true;
-                let why = "needs rules with the path / and a host that has no client certificates and no other namespace";
+                let why = "needs rules with the path / and a host that belongs to this namespace and that no other Ingress protects";
 
-                self.warn((
+                self.warn_of_closure((
                     "InvalidAnnotation",
                     format!("this Ingress answers 503, because ssl-passthrough {why}"),
                 ));
@@ -185,7 +212,7 @@ impl IngressCompiler<'_> {
 
             let backends = vec![BackendConfig {
                 tls: None,
-                ..self.backend(&root["backend"])
+                ..self.resolved(&root["backend"])
             }];
 
             let rules = vec![RouteRule {
@@ -207,8 +234,7 @@ impl IngressCompiler<'_> {
     }
 
     fn places(&mut self, host: &str) -> Result<[(ListenerConfig, String); 2], PlanProblem> {
-        self.budget
-            .take(listeners().map(|listener| (listener, host.to_owned())))
+        self.budget.take(places_of(host))
     }
 
     fn route(&mut self, host: &str, options: &HostOptions) -> Result<RouteConfig, PlanProblem> {
@@ -226,83 +252,68 @@ impl IngressCompiler<'_> {
     }
 
     fn rule(&mut self, host: &str, given: &Value, options: &HostOptions) -> Result<RouteRule, PlanProblem> {
-        let path = text(&given["path"]);
-        let kind = text(&given["pathType"]);
-
-        let mut wanted = match kind {
-            "Exact" => RouteMatch {
-                kind: PathKind::Exact,
-                path: path.to_owned(),
-                ..RouteMatch::default()
-            },
-            _ => RouteMatch {
-                kind: PathKind::Prefix,
-                path: path.trim_end_matches('/').to_owned(),
-                ..RouteMatch::default()
-            },
-        };
+        let wanted = IngressPath::of(given);
+        let path = wanted.path;
 
         // cert-manager can add its path to the Ingress that needs the certificate.
         if path.starts_with(ACME_PATH) && text(&given["backend"]["service"]["name"]).starts_with(SOLVER) {
             let backends = vec![self.resolved(&given["backend"])];
 
             return self.budget.take(RouteRule {
-                matches: vec![wanted],
+                matches: vec![wanted.literal()],
                 backends,
                 is_exempt: true,
                 ..RouteRule::default()
             });
         }
 
-        let backends = vec![self.backend(&given["backend"])];
-        let canary = self.canary(host, path);
-        let policy = &self.annotations.policy;
-
         let mut rule = RouteRule {
-            backends,
-            canary,
-            keeps_path: policy.rewrite.as_deref() == Some(path),
+            backends: vec![self.backend(&given["backend"], options)],
+            canary: self.canary(host, path, options),
+            keeps_path: self.annotations.policy.rewrite.as_deref() == Some(path),
+            is_closed: self.is_closed || options.is_closed,
             ..RouteRule::default()
         };
 
-        let restricts = self.is_closed || policy.access.restricts();
+        let (is_exact, key) = wanted.key();
 
-        // In nginx such a path is a prefix of the text, so `/admin` also protects `/admin.php`.
-        wanted.is_partial = kind == "ImplementationSpecific" && !path.ends_with('/') && restricts;
+        // Only one of two rules with the same path applies.
+        if !rule.is_closed && options.stricter_paths.contains(&(is_exact, key.to_owned())) {
+            let why = format!(
+                "the path {path:.256} is closed, because another Ingress of its host has it with other restrictions; remove one of them"
+            );
+            self.warn_of_closure((CLOSED_BY_NEIGHBOUR, why));
+            rule.is_closed = true;
+        }
 
-        if self.annotations.has_patterns && kind != "Exact" && !wanted.path.is_empty() {
-            path.split(SPECIAL)
-                .next()
-                .unwrap_or_default()
-                .trim_end_matches('/')
-                .clone_into(&mut wanted.path);
+        let access = &self.annotations.policy.access;
 
-            let source = format!("(?is)^(?:{path})");
+        let context = PathContext {
+            has_patterns: self.ingress.traits().has_patterns,
+            host_has_patterns: options.has_patterns,
+            restricts: access.restricts(),
+            refuses: access.refuses(),
+            has_stricter_neighbour: options.has_stricter_neighbour,
+        };
 
-            match values::patterns::check(&source) {
-                Ok(()) => wanted.pattern = Some((source, path.len())),
+        if !rule.is_closed {
+            match wanted.matches(context) {
+                Ok(matches) => rule.matches = matches,
                 Err(error) => {
+                    let why = format!(
+                        "the path {path:.256} answers 503, because it is not a supported regular expression: {error}"
+                    );
+                    self.warn_of_closure(("InvalidPath", why));
                     rule.is_closed = true;
-                    wanted.is_partial = true;
-                    self.warn(("InvalidPath", format!("the path {path:.256} answers 503, because it is not a supported regular expression: {error}")));
                 }
             }
         }
 
-        // Escapes have several spellings. The proxy also looks for the path without them.
-        let plain = (restricts && path.contains('%')).then(|| RouteMatch {
-            path: percent::decode_lossy(&wanted.path).into_owned(),
-            pattern: None,
-            ..wanted.clone()
-        });
+        if rule.is_closed {
+            rule.matches = wanted.closed_matches(options.has_patterns);
+        }
 
-        self.finished(
-            RouteRule {
-                matches: [wanted].into_iter().chain(plain).collect(),
-                ..rule
-            },
-            options,
-        )
+        self.finished(rule, options)
     }
 
     fn finished(&mut self, mut rule: RouteRule, options: &HostOptions) -> Result<RouteRule, PlanProblem> {
@@ -320,9 +331,13 @@ impl IngressCompiler<'_> {
         self.budget.take(rule)
     }
 
-    fn backend(&mut self, given: &Value) -> BackendConfig {
+    fn backend(&mut self, given: &Value, options: &HostOptions) -> BackendConfig {
         let found = self.resolved(given);
-        let tls = self.annotations.backend_tls.clone().map(Box::new).or(found.tls);
+        let annotated = options
+            .backend_tls
+            .as_deref()
+            .or(self.annotations.backend_tls.as_ref());
+        let tls = annotated.cloned().map(Box::new).or(found.tls);
 
         BackendConfig {
             is_http2: found.is_http2 || self.annotations.is_grpc,
@@ -354,128 +369,26 @@ impl IngressCompiler<'_> {
         })
     }
 
-    fn canary(&mut self, host: &str, path: &str) -> Option<Box<Canary>> {
+    fn canary(&mut self, host: &str, path: &str, options: &HostOptions) -> Option<Box<Canary>> {
         let (canary, given) = self
-            .siblings
+            .neighbours
             .canaries
             .get(&(host.to_owned(), path.to_owned()))?
             .clone();
 
         Some(Box::new(Canary {
-            backend: self.backend(&given),
+            backend: self.backend(&given, options),
             ..Canary::clone(&canary)
         }))
     }
 
-    fn host_options(&mut self, host: &str, secured: &BTreeSet<&str>) -> HostOptions {
-        if !self.applies_annotations {
-            return HostOptions::default();
-        }
+    /// A host that is listed under `tls` is redirected even while its Secret is unusable, as in ingress-nginx.
+    pub(super) fn redirects_to_https(&self, host: &str) -> bool {
+        let wildcard = wildcard(host).unwrap_or_default();
+        let names = [host, "", &wildcard];
+        let has_tls = names.iter().any(|name| self.tls_hosts.contains(*name));
 
-        for other in self.others("canary", host) {
-            self.read_canary(&other);
-        }
-
-        let client_auth = match self.annotations.client_auth.clone() {
-            Some(own) => Ok(Some(own)),
-            None => self
-                .others("auth-tls-secret", host)
-                .iter()
-                .find_map(|other| self.client_auth_of(other).transpose())
-                .transpose(),
-        };
-
-        let has_tls = self.annotations.is_passthrough
-            || [host, "", &wildcard(host).unwrap_or_default()]
-                .iter()
-                .any(|name| secured.contains(name));
-
-        HostOptions {
-            redirects_to_https: self.annotations.forces_https
-                || (self.annotations.policy.prefers_https && has_tls),
-            is_closed: client_auth.is_err(),
-            client_auth: client_auth.unwrap_or_default(),
-        }
-    }
-
-    /// The other Ingresses of this namespace that have an annotation and a host, the oldest first.
-    fn others(&self, annotation: &str, host: &str) -> Vec<Arc<CachedObject>> {
-        let own = &self.ingress.metadata;
-
-        let mut others = self.context.group(
-            PlanInputKind::Ingress,
-            &format!("{annotation}={}/{host}", own.namespace),
-        );
-
-        others.retain(|other| other.metadata.name != own.name && is_ours(self.context, other));
-        others.sort_by_cached_key(|other| other.age());
-        others
-    }
-
-    fn client_auth_of(&mut self, other: &UntypedObject) -> Result<Option<Arc<ClientAuth>>, ()> {
-        let name = &other.metadata.name;
-
-        let found = self.siblings.client_auths.entry(name.clone()).or_insert_with(|| {
-            let mut reader = AnnotationReader::of(other);
-            let auth = access::client_auth(self.context, &mut reader);
-
-            if reader.lacks_protection {
-                Err(())
-            } else {
-                Ok(auth.map(Arc::new))
-            }
-        });
-
-        found.clone().inspect_err(|()| {
-            let why = format!("a host answers 503, because the Ingress {name} has invalid annotations for its client certificates");
-            self.warn(("InvalidAnnotation", why));
-        })
-    }
-
-    /// A canary gets its requests through the rules of this Ingress, which must therefore protect it as it asks.
-    fn read_canary(&mut self, other: &UntypedObject) {
-        let name = &other.metadata.name;
-
-        if !self.siblings.read_canaries.insert(name.clone()) {
-            return;
-        }
-
-        let mut reader = AnnotationReader::of(other);
-
-        let Some(canary) = traffic::canary(&mut reader).map(Arc::new) else {
-            return;
-        };
-
-        let own: BTreeSet<_> = AnnotationReader::of(self.ingress).protections().collect();
-
-        if let Some((missing, _)) = reader.protections().find(|protection| !own.contains(protection)) {
-            let why = format!(
-                "the canary {name} gets no requests, because this Ingress lacks its value of {missing}"
-            );
-
-            return self.warn(("InvalidAnnotation", why));
-        }
-
-        let paths = items(&other.spec["rules"]).iter().flat_map(|rule| {
-            items(&rule["http"]["paths"])
-                .iter()
-                .map(|path| (text(&rule["host"]), text(&path["path"]), &path["backend"]))
-        });
-
-        for (host, path, backend) in paths
-            .chain([("", "", &other.spec["defaultBackend"])])
-            .filter(|found| found.2.is_object())
-        {
-            self.siblings
-                .canaries
-                .entry((host.to_owned(), path.to_owned()))
-                .or_insert_with(|| (canary.clone(), backend.clone()));
-        }
-    }
-}
-
-impl HostOptions {
-    fn is_open(&self) -> bool {
-        !self.is_closed && self.client_auth.is_none()
+        self.annotations.forces_https
+            || (self.annotations.policy.prefers_https && (has_tls || self.annotations.is_passthrough))
     }
 }

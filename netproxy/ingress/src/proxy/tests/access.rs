@@ -129,6 +129,11 @@ async fn a_protection_that_cannot_be_applied_closes_the_rules() {
         ("enable-modsecurity=true", "UnsupportedAnnotation"),
         ("ingress.kubernetes.io/auth-type=basic", "UnsupportedAnnotation"),
         ("nginx.org/basic-auth-secret=users", "UnsupportedAnnotation"),
+        ("haproxy.org/allow-list=192.0.2.0/24", "UnsupportedAnnotation"),
+        ("konghq.com/plugins=keys", "UnsupportedAnnotation"),
+        ("other.example/auth=a", "UnsupportedAnnotation"),
+        ("rewrite-target=/$cookie_a", "InvalidAnnotation"),
+        ("permanent-redirect=https://$cookie_a", "InvalidAnnotation"),
         (
             "traefik.ingress.kubernetes.io/router.middlewares=a-login@kubernetescrd",
             "UnsupportedAnnotation",
@@ -164,7 +169,7 @@ async fn a_protection_that_cannot_be_applied_closes_the_rules() {
 }
 
 #[tokio::test]
-async fn other_annotations_only_warn_and_so_do_all_in_an_existing_cluster() {
+async fn annotations_that_only_tune_cause_warnings() {
     let mut cluster = with_users().await;
 
     let waived =
@@ -174,7 +179,7 @@ async fn other_annotations_only_warn_and_so_do_all_in_an_existing_cluster() {
         (waived, 0),
         ("limit-rps=9; ingress.kubernetes.io/limit-rps=9", 0),
         (
-            "proxy-buffering=on; enable-modsecurity=false; proxy-body-size=8MB; other.example/auth=a",
+            "proxy-buffering=on; enable-modsecurity=false; proxy-body-size=8MB; other.example/team=a",
             3,
         ),
     ] {
@@ -184,38 +189,44 @@ async fn other_annotations_only_warn_and_so_do_all_in_an_existing_cluster() {
 
     cluster.ingress("a/i", ROOT, &format!("{waived}; {BASIC}"));
     cluster.check(&[("/", "401")]).await;
-    let many: String = (10..40).map(|at| format!("a{at}=b; ")).collect();
+    let many: String = (10..40).map(|at| format!("timeout{at}=b; ")).collect();
 
     expect(
         &cluster.ingress("a/i", ROOT, &(many + "server-snippet=a")),
-        "answers 503 and 23 further annotations and a38, a39",
+        "answers 503 and 23 further annotations and timeout38, timeout39",
         "",
     );
+}
 
-    cluster.set(json!({}));
+#[tokio::test]
+async fn a_stored_setting_of_an_earlier_version_switches_no_protection_off() {
+    let mut cluster = with_users().await;
+    cluster.set(json!({"ingress-annotations": "warn"}));
+    cluster.ingress("a/i", ROOT, BASIC);
+    cluster.check(&[("/", "401")]).await;
+}
 
-    let warnings = cluster.ingress(
-        "a/i",
-        "x.example/ to web with tls",
-        &format!("{BASIC}; server-snippet=a; rewrite-target=/b"),
-    );
+#[tokio::test]
+async fn what_is_meant_for_https_is_not_served_over_http() {
+    let mut cluster = IngressFixture::start().await;
 
-    assert_eq!(
-        warnings
-            .matches("until `kontiki config set ingress-annotations=apply`")
-            .count(),
-        4
-    );
+    for annotation in [
+        "traefik.ingress.kubernetes.io/router.entrypoints=websecure",
+        "kubernetes.io/ingress.allow-http=false",
+    ] {
+        assert_eq!(cluster.ingress("a/i", ROOT, annotation), "");
+        cluster.check(&[("/a", "308 and https://x.example/a")]).await;
+        expect(
+            &cluster.get_secure("x.example", None, "/").await,
+            "200",
+            annotation,
+        );
+    }
 
-    cluster.check(&[("/a", "200 and GET /a ")]).await;
-
-    assert_eq!(
-        cluster
-            .objects
-            .backend_of_earlier_version("x.example", "/")
-            .unwrap(),
-        "a/web"
-    );
+    cluster.ingress("a/i", "x.example/ to web with tls", "");
+    cluster.objects.delete("Secret", "a", "tls");
+    cluster.objects.settle();
+    cluster.check(&[("/", "308")]).await;
 }
 
 #[tokio::test]

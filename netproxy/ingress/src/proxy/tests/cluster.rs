@@ -94,7 +94,6 @@ impl IngressFixture {
 
         cluster.open(INGRESS).await;
         cluster.apply(&crate::ingress_class());
-        cluster.set(json!({"ingress-annotations": "apply"}));
 
         for key in ["a/web", "a/next", "a/secure", "b/web"] {
             let address = cluster.backend(key).await;

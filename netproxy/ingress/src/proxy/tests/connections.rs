@@ -28,7 +28,7 @@ async fn write(stream: &mut TcpStream, text: &str) {
 #[tokio::test]
 async fn only_a_trusted_proxy_can_describe_the_client() {
     let mut cluster = IngressFixture::start().await;
-    cluster.set(json!({"ingress-annotations": "apply", "ingress-trusted-proxies": "127.0.0.2,10.0.0.0/8"}));
+    cluster.set(json!({"ingress-trusted-proxies": "127.0.0.2,10.0.0.0/8"}));
     cluster.ingress("a/i", "x.example/ to web", "");
 
     cluster.ingress(
@@ -77,7 +77,7 @@ async fn only_a_trusted_proxy_can_describe_the_client() {
 async fn the_proxy_protocol_is_required_of_the_balancers_and_refused_of_others() {
     let mut cluster = IngressFixture::start().await;
     cluster.set(json!({"ingress-proxy-protocol": "127.0.0.2"}));
-    cluster.ingress("a/i", "x.example/ to web with tls", "");
+    cluster.ingress("a/i", "x.example/ to web with tls", "ssl-redirect=false");
     let line = b"PROXY TCP4 192.0.2.1 192.0.2.2 1 80\r\n".to_vec();
     let binary = |rest: &[u8]| [b"\r\n\r\n\0\r\nQUIT\n", rest].concat();
 

@@ -5,7 +5,7 @@ use super::*;
 
 const GROUP: &str = "gateway.networking.k8s.io";
 
-async fn gateway() -> IngressFixture {
+pub async fn gateway() -> IngressFixture {
     let mut cluster = IngressFixture::start().await;
     cluster.apply(&json!({"kind": "GatewayClass", "metadata": {"name": "c"}, "spec": {"controllerName": "kontiki.local/ingress"}}));
 

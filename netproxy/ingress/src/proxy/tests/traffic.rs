@@ -531,7 +531,7 @@ async fn external_names_need_the_setting_and_never_lead_to_the_node() {
         );
 
         cluster.check(&[("/", "503")]).await;
-        cluster.set(json!({"ingress-annotations": "apply", "ingress-external-names": "true"}));
+        cluster.set(json!({"ingress-external-names": "true"}));
 
         cluster.ingress(
             "a/j",

@@ -1,12 +1,14 @@
 //! Finds the Gateways and routes that are not served. The status of the Gateway API says so for every controller.
 
 use controller_runtime::{ObjectKey, ResourceType};
+use ingress::ConfigState;
 use jiff::Timestamp;
 use json_tree::Value;
 use netproxy::views::{UntypedObject, items, text};
 
 use super::certificates::{self, CertificateUse, RenewedBy};
-use super::outcome::{CheckOutput, FindingObject, GRACE, SHORT_GRACE, quoted};
+use super::ingresses::config_state;
+use super::outcome::{CheckOutput, FindingObject, GRACE, SHORT_GRACE, listing, quoted};
 use super::sources::{CheckError, CheckSources, condition, dated, has_lasted, said, time};
 use crate::status::catalog::FindingName;
 use crate::status::finding::HealthFinding;
@@ -57,14 +59,40 @@ pub(super) async fn check(sources: &CheckSources) -> Result<CheckOutput, CheckEr
 
     findings.extend(certificates::check(sources, &uses).await?);
 
+    let mut objects: Vec<_> = gateways
+        .iter()
+        .map(|(gateway, _)| (GATEWAYS, gateway.metadata.key()))
+        .collect();
+
     for (kind, resource) in ROUTES {
         let judge = |route: Value| {
-            let (route, _) = dated(route).filter(|(_, changed)| has_lasted(*changed, GRACE, now))?;
-            of_route(kind, &route)
+            let (route, changed) = dated(route)?;
+            let finding = of_route(kind, &route).filter(|_| has_lasted(changed, GRACE, now));
+            Some((route.metadata.key(), finding))
         };
 
-        findings.extend(sources.list(&resource, "", "", judge).await?);
+        for (key, finding) in sources.list(&resource, "", "", judge).await? {
+            objects.push((resource.clone(), key));
+            findings.extend(finding);
+        }
     }
+
+    let view = sources.view().await?;
+    let mut closed = Vec::new();
+
+    for (resource, key) in objects {
+        if config_state(view, &resource.kind, &key).is_some_and(|state| state != ConfigState::Served) {
+            let subject = format!("{}/{key}", resource.kind.to_lowercase());
+            closed.push((subject.clone(), subject));
+        }
+    }
+
+    findings.extend(listing(
+        FindingName::RouteClosed,
+        "Gateways and routes refuse requests, because they cannot be served as they ask",
+        closed,
+        "see their conditions: kubectl describe gateways,httproutes,grpcroutes -A",
+    ));
 
     Ok(CheckOutput::of(findings))
 }

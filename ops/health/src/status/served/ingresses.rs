@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use controller_runtime::{ObjectKey, ResourceType};
-use ingress::{CompiledIngress, NOT_SERVED_SINCE};
+use ingress::{ConfigState, NOT_SERVED_SINCE};
 use jiff::Timestamp;
 use netproxy::model::INGRESS_NAMESPACE;
 use netproxy::views::{SERVICES, UntypedObject, items, text};
@@ -34,10 +34,11 @@ pub(super) async fn check(sources: &CheckSources) -> Result<CheckOutput, CheckEr
 
     let compiled: Vec<_> = ingresses
         .iter()
-        .filter_map(|(ingress, _)| compiled(view, ingress.metadata.key()))
+        .map(|(ingress, _)| ingress.metadata.key())
+        .filter_map(|key| Some((config_state(view, "Ingress", &key)?, key)))
         .collect();
 
-    let served: BTreeSet<_> = compiled.iter().map(|compiled| compiled.ingress.clone()).collect();
+    let served: BTreeSet<_> = compiled.iter().map(|(_, key)| key.clone()).collect();
     let has_proxy = services.contains_key(&ObjectKey::new(INGRESS_NAMESPACE, "ingress"));
     let mut findings = of_protection(&compiled);
     let mut uses = Vec::new();
@@ -63,16 +64,13 @@ pub(super) async fn check(sources: &CheckSources) -> Result<CheckOutput, CheckEr
     Ok(CheckOutput::of(findings))
 }
 
-/// `None` if Kontiki has no rules for the Ingress.
-fn compiled(view: &View, ingress: ObjectKey) -> Option<CompiledIngress> {
-    let secret = CompiledIngress::secret(&ingress);
-    let labels = &view
-        .find("secrets", &secret.namespace, &secret.name)?
-        .object
-        .labels;
-    Some(CompiledIngress::new(
-        ingress,
-        labels.iter().map(|(name, value)| (&**name, &**value)),
+/// `None` if Kontiki has no rules for the object.
+pub(super) fn config_state(view: &View, kind: &str, object: &ObjectKey) -> Option<ConfigState> {
+    let secret = ConfigState::secret(kind, object)?;
+    let stored = view.find("secrets", &secret.namespace, &secret.name)?;
+    let labels = stored.object.labels.iter();
+    Some(ConfigState::of_labels(
+        labels.map(|(name, value)| (&**name, &**value)),
     ))
 }
 
@@ -223,25 +221,27 @@ fn secrets(
     uses.collect()
 }
 
-fn of_protection(compiled: &[CompiledIngress]) -> Vec<HealthFinding> {
-    let items = |is_meant: fn(&CompiledIngress) -> bool| {
-        let meant = compiled.iter().filter(move |one| is_meant(one));
-        meant.map(|one| (format!("ingress/{}", one.ingress), one.ingress.to_string()))
+fn of_protection(compiled: &[(ConfigState, ObjectKey)]) -> Vec<HealthFinding> {
+    let items = |wanted: ConfigState| {
+        let meant = compiled.iter().filter(move |(state, _)| *state == wanted);
+        meant.map(|(_, key)| (format!("ingress/{key}"), key.to_string()))
     };
 
-    let unprotected = listing(
-        FindingName::IngressUnprotected,
-        "Ingresses are served without the protection that their annotations ask for",
-        items(|one| one.is_unprotected),
-        "read docs/operate/ingress-annotations.md, then run: kontiki config set ingress-annotations=apply",
-    );
+    let fix = "see their events: kubectl describe ingress -A";
 
     let closed = listing(
         FindingName::IngressClosed,
-        "Ingresses answer 503, because an annotation or a path cannot be applied",
-        items(|one| one.is_closed),
-        "see their events: kubectl describe ingress -A",
+        "Ingresses answer 503, because they cannot be served as they ask",
+        items(ConfigState::Closed),
+        fix,
     );
 
-    unprotected.into_iter().chain(closed).collect()
+    let refused = listing(
+        FindingName::IngressHostRefused,
+        "Ingresses are not served at a host that belongs to another namespace",
+        items(ConfigState::Refused),
+        fix,
+    );
+
+    closed.into_iter().chain(refused).collect()
 }
