@@ -73,6 +73,11 @@ UNIT = Stage(
             steps=[cargo_test('--lib -- operations::model tests::backups tests::transfers', KONTIKI_FULL='1')],
         ),
         Part(
+            'ingress-seeds',
+            shows='2,000 seeds each of generated Ingresses and routes, whose checks no request may avoid',
+            steps=[cargo_test('--lib -- proxy::tests::generated::', KONTIKI_FULL='1')],
+        ),
+        Part(
             'long-archive',
             shows='the requests of a restore from an archive of six hours',
             steps=[cargo_test('--lib -- --nocapture a_restore_requests_what_it_needs_once', KONTIKI_FULL='1')],
