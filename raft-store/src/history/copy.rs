@@ -9,11 +9,11 @@ use std::sync::{Arc, PoisonError};
 use mvcc::Revision;
 use proto::peer::HistoryReply;
 
-use super::generation::{HistoryGeneration, RevisionRange, RevisionTime};
+use super::generation::{HistoryGeneration, RevisionRange};
+use super::mark::RevisionTime;
 use super::reader::HistoryReader;
 use super::record::{HistoryRecord, StorableChange as _, damaged};
 use super::{FREE_BYTES_MIN, History, micros};
-use crate::volume::MountedFileSystem;
 
 /// A page ends with the record that exceeds this size.
 const PAGE_BYTES: usize = 1 << 20;
@@ -204,13 +204,14 @@ impl History {
     /// Whether the limits and the disk allow further files of this size.
     fn has_room_for(&self, bytes: u64) -> bool {
         let retention = self.retention();
-        let is_failing = self.inventory().is_failing;
-        let volume = self.dir.as_deref().and_then(|dir| dir.parent());
-        let is_free = |dir| MountedFileSystem::free_bytes(dir).is_ok_and(|free| free >= 2 * FREE_BYTES_MIN);
+        let is_failing = self.is_failing();
 
         retention.keeps_any()
             && !is_failing
             && self.bytes().saturating_add(bytes) <= retention.fitting_bytes()
-            && volume.is_some_and(is_free)
+            && self
+                .dir
+                .as_deref()
+                .is_some_and(|dir| self.free_bytes(dir) >= 2 * FREE_BYTES_MIN)
     }
 }

@@ -23,6 +23,7 @@ use std::sync::{Arc, Mutex};
 use mvcc::Revision;
 
 use super::index;
+use super::mark::RevisionTime;
 use super::record::{HistoryRecord, RecentChange, StorableChange, damaged};
 use crate::log::SledDatabase;
 use crate::volume::FILE_MODE;
@@ -40,15 +41,6 @@ const COMPRESSED: u8 = 0;
 /// LZ4 cannot shrink data by more than this factor.
 const RATIO_MAX: usize = 255;
 const EXTENT: &str = "extent";
-
-/// A revision, and the time from which it was the newest.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct RevisionTime {
-    /// The revision.
-    pub revision: Revision,
-    /// Microseconds since 1970.
-    pub time_us: i64,
-}
 
 /// The changes after `from`, up to and including `until`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -6,15 +6,17 @@
 //! because it received a snapshot, begins its history again, and then copies the older part from the other members.
 //!
 //! ```text
-//! deletions   generations on disk           recent, in memory
-//! [ d  d d  ][from ... until][from ... until][ record record record ] seen
+//! kept        generations on disk           recent, in memory
+//! [ u  d u  ][from ... until][from ... until][ record record record ] seen
 //! ```
 
 mod aging;
 mod copy;
-mod deletions;
 mod generation;
 mod index;
+mod kept;
+mod mark;
+mod older;
 mod reader;
 mod record;
 mod retirement;
@@ -23,7 +25,6 @@ mod tests;
 
 use std::collections::VecDeque;
 use std::io;
-use std::panic::AssertUnwindSafe;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -36,14 +37,14 @@ use crate::machine::PublishedState;
 use crate::volume::MountedFileSystem;
 use aging::DateOffsets;
 pub(crate) use copy::{IncomingGeneration, PageOutcome};
-use deletions::KeptDeletions;
-pub use generation::RevisionTime;
 use generation::{HistoryGeneration, RevisionRange};
-use reader::OlderDeletions;
+use kept::{KeptChanges, KeptKind};
+pub use mark::RevisionTime;
+use reader::OlderHistory;
 pub use reader::{HistoryReader, HistoryScope, ReadMeter};
 pub use record::HistoryRecord;
 use record::RecentChange;
-use retirement::RetirementBacklog;
+use retirement::{RetirementBacklog, without_panic};
 
 /// Resources that change often and whose old versions are of little use. Their history is kept only in memory.
 pub const FLEETING: [&str; 2] = [crate::proposal::LEASES, "events"];
@@ -59,12 +60,14 @@ const WRITE_AGE: Duration = Duration::from_secs(120);
 const WRITE_BYTES: usize = 2 << 20;
 /// A write that has failed is tried again after this time, so that the status shows a repair soon.
 const RETRY_AGE: Duration = Duration::from_secs(10);
-/// With more unwritten records than this, the disk is too slow, and the history begins again, except for its deletions.
+/// With more unwritten records than this, the disk is too slow, and they are treated like a generation that has to go.
 const RECENT_BYTES_MAX: usize = 128 << 20;
 /// The number of generations into which the retention is divided.
 const GENERATIONS: u32 = 8;
-/// With less free space, the history gives up its files, so that the log can use their space.
+/// With less free space, the history gives up its oldest files, so that the log can use their space.
 const FREE_BYTES_MIN: u64 = 256 << 20;
+/// With less free space, the recent changes wait in memory.
+const WRITING_FREE_BYTES_MIN: u64 = 2 * crate::space::FREE_BYTES_MIN;
 
 /// How much history a member keeps on its disk. With zero for either limit, it keeps only that in the memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -87,6 +90,8 @@ pub struct History {
     /// Held while files are written or removed.
     writing: Mutex<()>,
     shortened: Notify,
+    /// Measures the free space at a directory.
+    measure: fn(&Path) -> io::Result<u64>,
 }
 
 /// The generations on disk, and the changes that are not written yet.
@@ -94,10 +99,10 @@ pub struct History {
 struct HistoryInventory {
     /// Oldest first, without gaps. The last one ends at `recent_from`.
     generations: Vec<(RevisionRange, Arc<HistoryGeneration>)>,
-    /// They count only while they reach up to the oldest generation.
-    deletions: Option<Arc<KeptDeletions>>,
+    /// By their kind. They count only while they reach up to the oldest generation.
+    kept: [Option<Arc<KeptChanges>>; 2],
     backlog: Option<RetirementBacklog>,
-    /// Whether the deletions still lack those of a backlog.
+    /// Whether the kept changes still lack those of a backlog.
     is_behind: bool,
     /// Grows whenever all files are given up.
     incarnation: u64,
@@ -112,8 +117,17 @@ struct HistoryInventory {
     seen: Option<RevisionTime>,
     /// `None` until the owner of the store has set it. Nothing is written or removed before.
     retention: Option<HistoryRetention>,
-    /// Whether the last attempt to write has failed or found no space.
-    is_failing: bool,
+    last_write: WriteOutcome,
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum WriteOutcome {
+    #[default]
+    Written,
+    /// The files stay, and the recent changes wait for room.
+    NoSpace,
+    /// The files are given up.
+    Failed,
 }
 
 impl History {
@@ -134,6 +148,7 @@ impl History {
             inventory: Mutex::new(inventory),
             writing: Mutex::default(),
             shortened: Notify::new(),
+            measure: MountedFileSystem::free_bytes,
         }
     }
 
@@ -159,20 +174,16 @@ impl History {
 
     /// Whether the last attempt to write the files has failed or found no space.
     pub fn is_failing(&self) -> bool {
-        self.inventory().is_failing
+        self.inventory().last_write != WriteOutcome::Written
     }
 
     /// The size of the files.
     pub fn bytes(&self) -> u64 {
         let generations = self.inventory().generations.clone();
 
-        let deletions = self
-            .inventory()
-            .deletions
-            .as_ref()
-            .map_or(0, |deletions| deletions.bytes());
+        let kept = self.inventory().kept.clone();
 
-        deletions
+        kept.iter().flatten().map(|kept| kept.bytes()).sum::<u64>()
             + generations
                 .iter()
                 .map(|(_, generation)| generation.bytes())
@@ -192,12 +203,16 @@ impl History {
         let generations = inventory.generations.clone();
         let oldest = inventory.oldest();
 
-        let older = match inventory.deletions.clone() {
-            _ if inventory.is_behind => OlderDeletions::Unwritten,
-            Some(deletions) if deletions.until().revision >= oldest.revision => {
-                OlderDeletions::Unused(deletions)
-            }
-            _ => OlderDeletions::Nothing,
+        let kept = |kind: KeptKind| {
+            let kept = inventory.kept[kind as usize].clone();
+            kept.filter(|kept| kept.until().revision >= oldest.revision)
+        };
+
+        let older = OlderHistory {
+            changes: kept(KeptKind::Changes),
+            deletions: kept(KeptKind::Deletions),
+            is_unwritten: inventory.is_behind,
+            ..OlderHistory::default()
         };
 
         HistoryReader {
@@ -301,7 +316,7 @@ impl History {
         }
 
         let is_written = self.dir.is_some()
-            && !inventory.is_failing
+            && inventory.last_write != WriteOutcome::Failed
             && inventory.retention.is_some_and(HistoryRetention::keeps_any);
 
         if is_written && inventory.recent_bytes > RECENT_BYTES_MAX {
@@ -333,47 +348,56 @@ impl History {
             return;
         };
 
-        let is_short = MountedFileSystem::free_bytes(dir.parent().unwrap_or(dir))
-            .is_ok_and(|free| free < FREE_BYTES_MIN);
-
         let written_us = self.look().0.recent_from.time_us;
         self.offsets()
             .count(self.clock.steady(), self.now_us(), written_us);
 
-        if retention.keeps_any() && !is_short {
+        let affordable = self.affordable(dir, retention);
+
+        if affordable.bytes < retention.bytes && retention.keeps_any() {
+            self.retire(dir, affordable);
+        } else if retention.keeps_any() {
             self.retire_backlog(dir, retention);
         }
 
+        let needed_bytes = WRITING_FREE_BYTES_MIN + self.inventory().recent_bytes as u64;
+
         let written = if !retention.keeps_any() {
             Ok(())
-        } else if is_short {
+        } else if self.free_bytes(dir) < needed_bytes {
             Err(io::ErrorKind::StorageFull.into())
         } else {
-            // sled panics on some damaged files.
-            std::panic::catch_unwind(AssertUnwindSafe(|| self.append(dir, retention)))
-                .unwrap_or_else(|_| Err(io::Error::other("sled has panicked")))
+            without_panic(|| self.append(dir, affordable))
         };
 
+        let outcome = match &written {
+            Ok(()) => WriteOutcome::Written,
+            Err(error) if error.kind() == io::ErrorKind::StorageFull => WriteOutcome::NoSpace,
+            Err(_) => WriteOutcome::Failed,
+        };
+
+        // After an error, sled works again only when it is opened anew.
         let generations = self.inventory().generations.clone();
 
         generations
             .iter()
             .rev()
-            .skip(1)
+            .skip(usize::from(written.is_ok()))
             .for_each(|(_, full)| full.close());
 
-        let was_failing = std::mem::replace(&mut self.inventory().is_failing, written.is_err());
+        let was_failing =
+            std::mem::replace(&mut self.inventory().last_write, outcome) != WriteOutcome::Written;
 
         if let Some(error) = written.as_ref().err().filter(|_| !was_failing) {
-            tracing::warn!(%error, "failed to write the history, keeping only that in memory");
+            tracing::warn!(%error, "failed to write the history, keeping new changes in memory");
         }
 
         if was_failing && written.is_ok() {
             self.shortened.notify_one();
         }
 
-        let noted = if written.is_ok() && retention.keeps_any() {
-            self.retire(dir, retention);
+        let noted = if outcome != WriteOutcome::Failed && retention.keeps_any() {
+            self.retire(dir, affordable);
             self.offsets().save(dir)
         } else {
             self.inventory().drop_files();
@@ -392,10 +416,10 @@ impl History {
     }
 
     fn append(&self, dir: &Path, retention: HistoryRetention) -> io::Result<()> {
-        let (records, from, until, last, has_deletions) = {
+        let (records, from, until, last, has_kept) = {
             let (inventory, _) = self.look();
 
-            // A generation must not get ahead of the deletions before it: a start would take that for a gap.
+            // A generation must not get ahead of the kept changes before it: a start would take that for a gap.
             if inventory.is_behind {
                 return Ok(());
             }
@@ -407,12 +431,12 @@ impl History {
                 inventory.recent_from,
                 inventory.seen.unwrap_or_default(),
                 inventory.generations.last().cloned(),
-                inventory.deletions.is_some(),
+                inventory.kept.iter().any(Option::is_some),
             )
         };
 
         // Without records, the extent still has to follow, or the next start would find a gap.
-        if until.revision == from.revision || (records.is_empty() && last.is_none() && !has_deletions) {
+        if until.revision == from.revision || (records.is_empty() && last.is_none() && !has_kept) {
             return Ok(());
         }
 
@@ -459,6 +483,11 @@ impl History {
         appended
     }
 
+    /// The free space for the folder of the history. If it is unknown, a write will show whether there is enough.
+    fn free_bytes(&self, dir: &Path) -> u64 {
+        (self.measure)(dir.parent().unwrap_or(dir)).unwrap_or(u64::MAX)
+    }
+
     fn now_us(&self) -> i64 {
         micros(self.clock.now())
     }
@@ -495,10 +524,9 @@ impl HistoryInventory {
 
         folders.sort();
         let mut inventory = Self::default();
-        let deletions = dir.join(deletions::FOLDER);
-
+        let kept = KeptKind::ALL.map(|kind| kind.folder(dir));
         let dates = dir.join(aging::FOLDER);
-        folders.retain(|folder| *folder != deletions && *folder != dates);
+        folders.retain(|folder| !kept.contains(folder) && *folder != dates);
 
         for folder in folders {
             let extent = HistoryGeneration::read_extent(&folder);
@@ -520,11 +548,11 @@ impl HistoryInventory {
 
         let oldest = inventory.oldest().revision;
 
-        let deletions =
-            KeptDeletions::open(&deletions).filter(|deletions| deletions.until().revision >= oldest);
+        let kept = KeptKind::ALL
+            .map(|kind| KeptChanges::open(dir, kind).filter(|kept| kept.until().revision >= oldest));
 
-        // The deletions are ahead if all generations have left for them, or were about to.
-        if let Some(until) = deletions.as_ref().map(KeptDeletions::until)
+        // The kept changes are ahead if all generations have left for them, or were about to.
+        if let Some(until) = kept.iter().flatten().map(KeptChanges::until).max()
             && inventory.seen.is_none_or(|seen| seen.revision < until.revision)
         {
             inventory.drop_files();
@@ -532,7 +560,7 @@ impl HistoryInventory {
             inventory.seen = Some(until);
         }
 
-        inventory.deletions = deletions.map(Arc::new);
+        inventory.kept = kept.map(|kept| kept.map(Arc::new));
         inventory
     }
 
@@ -556,7 +584,10 @@ impl HistoryInventory {
         }
 
         if self.backlog.is_some() {
-            assert!(self.is_behind, "the deletions are behind while a backlog waits");
+            assert!(
+                self.is_behind,
+                "the kept changes are behind while a backlog waits"
+            );
         }
 
         let revisions = self.recent.iter().map(|recent| recent.change.revision);

@@ -3,12 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use mvcc::{Key, Revision, StoreState, View};
 
 use super::FLEETING;
-use super::deletions::KeptDeletions;
-use super::generation::{HistoryGeneration, RevisionRange, RevisionTime};
+use super::generation::{HistoryGeneration, RevisionRange};
+use super::kept::KeptChanges;
+use super::mark::RevisionTime;
 use super::record::{HistoryRecord, damaged};
 
 /// The history up to one state.
@@ -17,25 +19,29 @@ pub struct HistoryReader {
     pub(super) state: Arc<StoreState>,
     pub(super) generations: Vec<(RevisionRange, Arc<HistoryGeneration>)>,
     pub(super) recent: Vec<HistoryRecord>,
-    pub(super) older: OlderDeletions,
+    pub(super) older: OlderHistory,
     /// The chunk that was read last.
     pub(super) chunk: Vec<HistoryRecord>,
     pub(super) meter: Option<ReadMeter>,
 }
 
-/// The deletions before the oldest state.
-pub(super) enum OlderDeletions {
-    Nothing,
-    Unwritten,
-    Unused(Arc<KeptDeletions>),
-    Included(Arc<KeptDeletions>),
+/// What is kept from before the oldest state.
+#[derive(Default)]
+pub(super) struct OlderHistory {
+    pub(super) changes: Option<Arc<KeptChanges>>,
+    pub(super) deletions: Option<Arc<KeptChanges>>,
+    /// Whether a part of it is still being written after an overload.
+    pub(super) is_unwritten: bool,
+    pub(super) includes_deletions: bool,
+    /// Whether the reader has looked for the revision of a time in the kept changes.
+    pub(super) has_found_time: AtomicBool,
 }
 
 /// Is called for each change that a reader reads, with the bytes of memory that its result keeps of it. An error ends the read.
 pub type ReadMeter = Arc<dyn Fn(usize) -> io::Result<()> + Send + Sync>;
 
 /// The memory of a key in the tables from which a view is built.
-const KEY_BYTES: usize = 128;
+pub(super) const KEY_BYTES: usize = 128;
 
 /// Selects the objects of a resource, optionally narrowed to a namespace and then to a name.
 #[derive(Debug, Clone, Copy)]
@@ -49,7 +55,7 @@ pub struct HistoryScope<'a> {
 }
 
 /// Gets the next change, and says whether it wants another one.
-type RecordVisitor<'a> = &'a mut dyn FnMut(&HistoryRecord) -> io::Result<bool>;
+pub(super) type RecordVisitor<'a> = &'a mut dyn FnMut(&HistoryRecord) -> io::Result<bool>;
 
 impl<'a> HistoryScope<'a> {
     /// One object.
@@ -61,7 +67,7 @@ impl<'a> HistoryScope<'a> {
         }
     }
 
-    fn parts(&self) -> Vec<&'a str> {
+    pub(super) fn parts(&self) -> Vec<&'a str> {
         [Some(self.resource), self.namespace, self.name]
             .into_iter()
             .map_while(|part| part)
@@ -69,7 +75,22 @@ impl<'a> HistoryScope<'a> {
     }
 }
 
-fn begins_with(key: &Key, parts: &[&str]) -> bool {
+impl OlderHistory {
+    pub(super) fn check_written(&self) -> io::Result<()> {
+        if self.is_unwritten {
+            let text = "the history is catching up with a burst of large changes; try again in a minute";
+            return Err(io::Error::new(io::ErrorKind::WouldBlock, text));
+        }
+
+        Ok(())
+    }
+
+    pub(super) fn included_deletions(&self) -> Option<&Arc<KeptChanges>> {
+        self.deletions.as_ref().filter(|_| self.includes_deletions)
+    }
+}
+
+pub(super) fn begins_with(key: &Key, parts: &[&str]) -> bool {
     parts
         .iter()
         .zip([&key.resource, &key.namespace, &key.name])
@@ -92,15 +113,8 @@ impl HistoryReader {
     /// # Errors
     /// [`io::ErrorKind::WouldBlock`] while they are being written after an overload.
     pub fn include_deletions(&mut self) -> io::Result<&mut Self> {
-        match &self.older {
-            OlderDeletions::Unwritten => {
-                let text = "the history is catching up with a burst of large changes; try again in a minute";
-                return Err(io::Error::new(io::ErrorKind::WouldBlock, text));
-            }
-            OlderDeletions::Unused(deletions) => self.older = OlderDeletions::Included(deletions.clone()),
-            OlderDeletions::Nothing | OlderDeletions::Included(_) => {}
-        }
-
+        self.older.check_written()?;
+        self.older.includes_deletions = true;
         Ok(self)
     }
 
@@ -109,7 +123,7 @@ impl HistoryReader {
         self.state.view()
     }
 
-    /// The oldest state that can be read.
+    /// The oldest state that can be read in all namespaces.
     pub fn oldest(&self) -> RevisionTime {
         self.oldest
     }
@@ -159,32 +173,21 @@ impl HistoryReader {
     }
 
     /// A view in which the objects of the scopes are as they were at a revision. Nothing may be concluded from its other
-    /// objects. `None` if the history begins later.
+    /// objects. `None` if the history of a scope begins later.
     ///
     /// # Errors
     /// The disk cannot be read.
     pub fn view_at(&mut self, scopes: &[HistoryScope<'_>], revision: Revision) -> io::Result<Option<View>> {
-        if let Some(deletions) = self
-            .deletions()
-            .filter(|_| revision < self.oldest.revision)
-            .cloned()
-        {
-            return self.older_view(&deletions, scopes, revision);
+        let revision = self.end_of_transaction(revision.min(self.state.revision()));
+
+        if revision < self.oldest.revision && scopes.iter().any(|scope| !FLEETING.contains(&scope.resource)) {
+            return self.older_view(scopes, revision);
         }
 
-        let revision = self.end_of_transaction(revision.min(self.state.revision()));
         let mut versions = BTreeMap::new();
 
         for scope in scopes {
-            let is_fleeting = FLEETING.contains(&scope.resource);
-
-            if revision
-                < if is_fleeting {
-                    self.state.history().oldest()
-                } else {
-                    self.oldest.revision
-                }
-            {
+            if FLEETING.contains(&scope.resource) && revision < self.state.history().oldest() {
                 return Ok(None);
             }
 
@@ -254,19 +257,23 @@ impl HistoryReader {
             }
         }
 
-        let blocks = self.deletions().into_iter();
-
-        let blocks =
-            blocks.flat_map(|kept| kept.of(&key.resource, &key.namespace, Some(&key.name), Revision::ZERO));
-
-        self.visit_older(blocks.rev(), &|record| record.key == *key, visit)
+        self.older_changes_of(key, visit)
     }
 
-    /// Visits all changes up to a revision, newest first. Included deletions follow, only roughly in that order.
+    /// Visits all changes up to a revision, newest first. If deletions are included, all kept changes follow, in any order.
     ///
     /// # Errors
     /// The disk cannot be read, or the visitor fails.
     pub fn changes(&self, until: Revision, visit: RecordVisitor<'_>) -> io::Result<()> {
+        if self.visit_generations(until, visit)? {
+            self.older_changes(until, visit)?;
+        }
+
+        Ok(())
+    }
+
+    /// Visits the changes since the oldest state up to a revision, newest first. Returns whether the visitor wants more.
+    pub(super) fn visit_generations(&self, until: Revision, visit: RecordVisitor<'_>) -> io::Result<bool> {
         let mut wants_more = |records: &[HistoryRecord]| {
             self.spend(0)?;
 
@@ -280,7 +287,7 @@ impl HistoryReader {
         };
 
         if !wants_more(&self.recent)? {
-            return Ok(());
+            return Ok(false);
         }
 
         for (extent, generation) in self
@@ -295,15 +302,14 @@ impl HistoryReader {
                 && let Some(first) = chunk.first()
             {
                 if !wants_more(&chunk)? {
-                    return Ok(());
+                    return Ok(false);
                 }
 
                 next = Revision(first.revision.0 - 1);
             }
         }
 
-        let blocks = self.deletions().into_iter().flat_map(|deletions| deletions.all());
-        self.visit_older(blocks, &|record| record.revision <= until, visit)
+        Ok(true)
     }
 
     /// The revision before the transaction that contains a change.
@@ -317,7 +323,7 @@ impl HistoryReader {
 
         let mut first = change.revision;
 
-        self.changes(change.revision, &mut |record| {
+        self.visit_generations(change.revision, &mut |record| {
             let is_part = record.visible >= change.revision;
             first = if is_part { record.revision } else { first };
             Ok(is_part)
@@ -326,118 +332,7 @@ impl HistoryReader {
         Ok(Revision(first.0.saturating_sub(1)))
     }
 
-    fn deletions(&self) -> Option<&Arc<KeptDeletions>> {
-        if let OlderDeletions::Included(deletions) = &self.older {
-            Some(deletions)
-        } else {
-            None
-        }
-    }
-
-    /// Visits the selected changes of each block, newest first. A generation that still exists has its changes itself.
-    fn visit_older(
-        &self,
-        blocks: impl Iterator<Item = io::Result<Vec<HistoryRecord>>>,
-        selects: &dyn Fn(&HistoryRecord) -> bool,
-        visit: RecordVisitor<'_>,
-    ) -> io::Result<()> {
-        for block in blocks {
-            self.spend(0)?;
-
-            for record in block?
-                .iter()
-                .rev()
-                .filter(|record| record.revision <= self.oldest.revision)
-            {
-                if selects(record) && !visit(record)? {
-                    return Ok(());
-                }
-            }
-        }
-
-        Ok(())
-    }
-
-    /// Undoes the kept changes in the oldest state. `None` if an update or a deletion that matters may be missing.
-    fn older_view(
-        &mut self,
-        deletions: &KeptDeletions,
-        scopes: &[HistoryScope<'_>],
-        revision: Revision,
-    ) -> io::Result<Option<View>> {
-        if self.oldest.revision > self.state.revision() {
-            return Ok(None);
-        }
-
-        let Some(mut view) = self.view_at(scopes, self.oldest.revision)? else {
-            return Ok(None);
-        };
-
-        let undone = revision.next()..=self.oldest.revision;
-
-        for scope in scopes {
-            let HistoryScope {
-                resource,
-                namespace: Some(namespace),
-                name,
-            } = *scope
-            else {
-                return Ok(None);
-            };
-
-            // Each namespace is kept with its own contents, so there is no list of them.
-            if FLEETING.contains(&resource) || (namespace.is_empty() && name.is_none()) {
-                return Ok(None);
-            }
-
-            let parts = scope.parts();
-            let mut versions = BTreeMap::new();
-
-            for block in deletions.of(resource, namespace, name, revision) {
-                self.spend(0)?;
-
-                for record in block?.iter().filter(|record| undone.contains(&record.revision)) {
-                    if begins_with(&record.key, &parts) && !versions.contains_key(&record.key) {
-                        let previous = record.previous()?;
-                        self.spend(KEY_BYTES + previous.as_ref().map_or(0, |entry| entry.object.cost()))?;
-                        versions.insert(record.key.clone(), previous);
-                    }
-                }
-            }
-
-            let unchanged = match name {
-                Some(name) => view
-                    .find(resource, namespace, name)
-                    .into_iter()
-                    .collect::<Vec<_>>(),
-                None => view.list(resource, Some(namespace), None).collect::<Vec<_>>(),
-            };
-
-            for entry in unchanged {
-                versions
-                    .entry(entry.object.key.clone())
-                    .or_insert_with(|| Some(entry.clone()));
-            }
-
-            for version in versions.values_mut() {
-                version.take_if(|entry| entry.created > revision);
-            }
-
-            let is_complete = revision
-                >= deletions.complete_after(resource, namespace, name.unwrap_or_default())
-                || (name.is_some() && versions.values().any(Option::is_some));
-
-            if !is_complete || versions.values().flatten().any(|entry| entry.revision > revision) {
-                return Ok(None);
-            }
-
-            view = view.rewritten(revision, &versions);
-        }
-
-        Ok(Some(view))
-    }
-
-    fn spend(&self, kept_bytes: usize) -> io::Result<()> {
+    pub(super) fn spend(&self, kept_bytes: usize) -> io::Result<()> {
         self.meter.as_ref().map_or(Ok(()), |meter| meter(kept_bytes))
     }
 

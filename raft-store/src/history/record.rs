@@ -8,6 +8,8 @@ use mvcc::{Change, ChangeKind, Entry, Key, Revision, WriteOrigin, encode, wire};
 use prost::Message as _;
 use proto::store::PastChange;
 
+use super::mark::RevisionTime;
+
 /// The memory of a change itself and of its origin.
 const OVERHEAD_BYTES: usize = 256;
 
@@ -164,6 +166,23 @@ impl HistoryRecord {
                 Ok(Some(Arc::new(wire::read_entry(message).map_err(damaged)?)))
             }
         }
+    }
+
+    pub(super) fn mark(&self) -> RevisionTime {
+        RevisionTime {
+            revision: self.revision,
+            time_us: self.time_us,
+        }
+    }
+
+    /// Copies the replaced version out of its chunk, which it would keep in memory. Returns the memory of the record.
+    pub(super) fn detach(&mut self) -> usize {
+        let PreviousVersion::Encoded(bytes) = &mut self.previous else {
+            return OVERHEAD_BYTES;
+        };
+
+        *bytes = Bytes::copy_from_slice(bytes);
+        bytes.len() + OVERHEAD_BYTES
     }
 
     /// Reads all records of a chunk.

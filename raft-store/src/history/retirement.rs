@@ -1,4 +1,5 @@
-//! Removes what exceeds the retention. Changes that go before their age leave their [deletions](super::deletions) behind.
+//! Removes what exceeds the retention, or the room on the disk. Changes that go before their age are [kept](super::kept) within
+//! the share of their namespace.
 
 use std::io;
 use std::panic::AssertUnwindSafe;
@@ -7,11 +8,16 @@ use std::sync::Arc;
 
 use mvcc::View;
 
-use super::deletions::{self, DeletionLimits, DeletionsDraft, KeptDeletions, UnwrittenChanges};
 use super::generation::{HistoryGeneration, RevisionRange};
-use super::{GENERATIONS, History, HistoryInventory, HistoryRetention};
+use super::kept::{self, KeptChanges, KeptDraft, KeptKind, KeptLimits, UnwrittenChanges};
+use super::{
+    FREE_BYTES_MIN, GENERATIONS, History, HistoryInventory, HistoryRetention, WRITING_FREE_BYTES_MIN,
+};
 
-/// The history that was given up because the disk was too slow, until its deletions are written.
+/// The size that the history keeps on a full disk, besides its deletions.
+const SHORT_BYTES: u64 = 32 << 20;
+
+/// The history that was given up because the disk was too slow, until what is kept of it is written.
 pub(super) struct RetirementBacklog {
     generations: Vec<(RevisionRange, Arc<HistoryGeneration>)>,
     /// The changes after these generations.
@@ -57,32 +63,39 @@ impl HistoryInventory {
                 .map(|(_, generation)| generation),
         );
 
-        self.deletions = None;
+        self.kept = Default::default();
         self.is_behind = false;
         self.incarnation += 1;
     }
 }
 
 impl History {
+    /// The retention that leaves the log its room on the disk.
+    pub(super) fn affordable(&self, dir: &Path, retention: HistoryRetention) -> HistoryRetention {
+        let deletions = self.kept(KeptKind::Deletions).map_or(0, |kept| kept.bytes());
+        let usable = self.free_bytes(dir).saturating_add(self.bytes());
+        let room = usable.saturating_sub(FREE_BYTES_MIN).max(deletions + SHORT_BYTES);
+
+        HistoryRetention {
+            bytes: retention.bytes.min(room),
+            ..retention
+        }
+    }
+
     /// Removes the oldest generations, until the others and the growth of the last one are within the limits.
     pub(super) fn retire(&self, dir: &Path, retention: HistoryRetention) {
-        let bounds = self.bounds(retention);
+        let expired_us = self.offsets().reached_us(retention.age);
         self.retire_backlog(dir, retention);
-        let deletions = self.inventory().deletions.clone();
 
-        if let Some(until) = deletions
-            .filter(|deletions| deletions.exceed(bounds))
-            .map(|kept| kept.until())
-        {
-            let incarnation = self.inventory().incarnation;
+        for kind in KeptKind::ALL {
+            let limits = self.limits(kind, retention);
 
-            self.keep_deletions(
-                dir,
-                incarnation,
-                RevisionRange { from: until, until },
-                bounds,
-                |_| Ok(()),
-            );
+            if let Some(kept) = self.kept(kind).filter(|kept| kept.exceed(limits)) {
+                let incarnation = self.inventory().incarnation;
+                let until = kept.until();
+                let nothing = RevisionRange { from: until, until };
+                self.extend_kept(dir, (kind, incarnation), nothing, retention, &|_| Ok(()));
+            }
         }
 
         loop {
@@ -93,12 +106,12 @@ impl History {
 
             let Some((extent, generation)) = oldest else { break };
 
-            if extent.until.time_us >= bounds.expired_us {
+            if extent.until.time_us >= expired_us {
                 if self.bytes() <= retention.fitting_bytes() {
                     break;
                 }
 
-                self.keep_generation(dir, incarnation, extent, &generation, bounds);
+                self.keep_generation(dir, incarnation, extent, &generation, retention);
             }
 
             let mut inventory = self.inventory();
@@ -118,15 +131,26 @@ impl History {
 
         self.retire_backlog(dir, retention);
         let mut inventory = self.inventory();
-        let is_outdated = |deletions: &mut Arc<KeptDeletions>| deletions.until().time_us < bounds.expired_us;
-        inventory.deletions.take_if(is_outdated);
+        let oldest = inventory.oldest().revision;
+        let is_behind = inventory.is_behind;
+
+        for kept in &mut inventory.kept {
+            kept.take_if(|kept| {
+                kept.until().time_us < expired_us || (kept.until().revision < oldest && !is_behind)
+            });
+        }
     }
 
-    /// Writes the deletions of the history that [`HistoryInventory::shed`] has given up.
+    /// Writes what is kept of the history that [`HistoryInventory::shed`] has given up. It waits in memory for a full disk.
     pub(super) fn retire_backlog(&self, dir: &Path, retention: HistoryRetention) {
+        let has_room = self.free_bytes(dir) >= WRITING_FREE_BYTES_MIN;
+
         let (backlog, incarnation) = {
             let mut inventory = self.inventory();
-            (inventory.backlog.take(), inventory.incarnation)
+            let backlog = inventory
+                .backlog
+                .take_if(|backlog| has_room || !backlog.generations.is_empty());
+            (backlog, inventory.incarnation)
         };
 
         let Some(RetirementBacklog {
@@ -138,16 +162,16 @@ impl History {
             return;
         };
 
-        let bounds = self.bounds(retention);
-
         for (extent, generation) in generations {
-            self.keep_generation(dir, incarnation, extent, &generation, bounds);
+            self.keep_generation(dir, incarnation, extent, &generation, retention);
             generation.remove();
         }
 
-        self.keep_deletions(dir, incarnation, extent, bounds, |draft| {
-            draft.add_unwritten(&unwritten)
-        });
+        for kind in KeptKind::ALL {
+            self.extend_kept(dir, (kind, incarnation), extent, retention, &|draft| {
+                draft.add_unwritten(&unwritten)
+            });
+        }
 
         let mut inventory = self.inventory();
         inventory.is_behind = inventory.backlog.is_some();
@@ -156,17 +180,12 @@ impl History {
 
     /// Removes the files that the history no longer has. The caller holds `writing`.
     pub(super) fn remove_dropped(&self, dir: &Path) {
-        let (dropped, has_deletions) = {
-            let mut inventory = self.inventory();
+        let dropped = std::mem::take(&mut self.inventory().dropped);
 
-            (
-                std::mem::take(&mut inventory.dropped),
-                inventory.deletions.is_some(),
-            )
-        };
-
-        if !has_deletions {
-            deletions::remove(&dir.join(deletions::FOLDER));
+        for kind in KeptKind::ALL {
+            if self.kept(kind).is_none() {
+                kept::remove(&kind.folder(dir));
+            }
         }
 
         dropped.iter().for_each(|generation| generation.remove());
@@ -178,55 +197,94 @@ impl History {
         incarnation: u64,
         extent: RevisionRange,
         generation: &HistoryGeneration,
-        bounds: DeletionLimits,
+        retention: HistoryRetention,
     ) {
         let state = Arc::clone(&self.shared.state());
-        let add = |draft: &mut DeletionsDraft| draft.add_generation(generation, extent, state.view());
-        self.keep_deletions(dir, incarnation, extent, bounds, add);
-    }
+        let now = state.view();
 
-    /// Extends the deletions by the changes of an extent. After a failure they would have a gap, so they are given up.
-    fn keep_deletions(
-        &self,
-        dir: &Path,
-        incarnation: u64,
-        extent: RevisionRange,
-        bounds: DeletionLimits,
-        add: impl FnOnce(&mut DeletionsDraft) -> io::Result<()>,
-    ) {
-        let earlier = self.inventory().deletions.clone();
+        // On a full disk, the generation has to go before its changes can be written again.
+        let mut unwritten = None;
 
-        let extend = || {
-            let mut draft =
-                DeletionsDraft::begin(&dir.join(deletions::FOLDER), earlier.as_deref(), extent.from)?;
+        if self.free_bytes(dir) < generation.bytes() + WRITING_FREE_BYTES_MIN {
+            unwritten = without_panic(|| UnwrittenChanges::of_generation(generation, extent, now)).ok();
+            generation.remove();
+        }
 
-            add(&mut draft)?;
-            draft.commit(extent.until, bounds)
+        let add = |draft: &mut KeptDraft| match &unwritten {
+            Some(unwritten) => draft.add_unwritten(unwritten),
+            None => draft.add_generation(generation, extent, now),
         };
 
-        // sled panics on some damaged files.
-        let extended = std::panic::catch_unwind(AssertUnwindSafe(extend))
-            .unwrap_or_else(|_| Err(io::Error::other("sled has panicked")));
+        for kind in KeptKind::ALL {
+            self.extend_kept(dir, (kind, incarnation), extent, retention, &add);
+        }
+    }
+
+    /// Extends the kept changes of one kind by those of an extent. After a failure they would have a gap, so they are given up.
+    fn extend_kept(
+        &self,
+        dir: &Path,
+        (kind, incarnation): (KeptKind, u64),
+        extent: RevisionRange,
+        retention: HistoryRetention,
+        add: &dyn Fn(&mut KeptDraft) -> io::Result<()>,
+    ) {
+        let earlier = self.kept(kind);
+        let limits = self.limits(kind, retention);
+
+        let extended = without_panic(|| {
+            let mut draft = KeptDraft::begin(dir, kind, earlier.as_deref(), extent.from, limits)?;
+            add(&mut draft)?;
+            draft.commit(extent.until)
+        });
+
+        let kept = match extended {
+            Ok(kept) => Some(Arc::new(kept)),
+            Err(error) if error.kind() == io::ErrorKind::StorageFull && extent.from == extent.until => {
+                earlier
+            }
+            Err(error) => {
+                tracing::warn!(%error, ?kind, "failed to keep an older part of the history");
+                None
+            }
+        };
 
         let mut inventory = self.inventory();
 
         // The history may have begun again meanwhile.
         if inventory.incarnation == incarnation {
-            let warn = |error: &io::Error| tracing::warn!(%error, "failed to keep the older deletions of the history");
-            inventory.deletions = extended.inspect_err(warn).ok().map(Arc::new);
+            inventory.kept[kind as usize] = kept;
         }
     }
 
-    /// The deletions have the space of one generation, and expire in the same steps.
-    fn bounds(&self, retention: HistoryRetention) -> DeletionLimits {
+    /// The deletions have the space of one generation, also on a full disk, and the other changes that of two. Both expire in the
+    /// steps of the generations.
+    fn limits(&self, kind: KeptKind, retention: HistoryRetention) -> KeptLimits {
+        let generation_bytes = self.retention().bytes / u64::from(GENERATIONS);
+        let affordable_bytes = retention.bytes / u64::from(GENERATIONS);
+
+        let (bytes_max, added_bytes_max) = match kind {
+            KeptKind::Deletions => (generation_bytes, u64::MAX),
+            KeptKind::Changes => (2 * affordable_bytes, affordable_bytes / 2),
+        };
+
         let offsets = self.offsets();
-        let expired_us = offsets.reached_us(retention.age);
-        let overdue_us = offsets.reached_us(retention.age.saturating_add(retention.age / GENERATIONS));
 
-        DeletionLimits {
-            bytes_max: retention.bytes / u64::from(GENERATIONS),
-            expired_us,
-            overdue_us,
+        KeptLimits {
+            bytes_max,
+            added_bytes_max,
+            expired_us: offsets.reached_us(retention.age),
+            overdue_us: offsets.reached_us(retention.age.saturating_add(retention.age / GENERATIONS)),
         }
     }
+
+    fn kept(&self, kind: KeptKind) -> Option<Arc<KeptChanges>> {
+        self.inventory().kept[kind as usize].clone()
+    }
+}
+
+/// sled panics on some damaged files.
+pub(super) fn without_panic<T>(work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+    std::panic::catch_unwind(AssertUnwindSafe(work))
+        .unwrap_or_else(|_| Err(io::Error::other("sled has panicked")))
 }

@@ -1,6 +1,7 @@
 //! The history against a model that keeps every state.
 
 mod dates;
+mod sharing;
 mod undeleting;
 
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -155,7 +156,7 @@ impl Rig {
 
         for (time_us, view) in &self.states {
             let found = reader.view_at(&[ALL], view.revision()).unwrap();
-            assert_eq!(found.is_some(), view.revision() >= reader.oldest().revision);
+            assert_eq!(found.is_some(), view.revision() >= reader.oldest_of(ALL).revision);
             let Some(found) = found else { continue };
             assert_eq!(found.hash(), view.hash(), "at revision {}", view.revision());
 
@@ -443,7 +444,7 @@ fn damaged_files_are_given_up() {
     }
 
     assert_eq!(rig.check(), 2);
-    assert!(!rig.history.inventory().is_failing);
+    assert!(!rig.history.is_failing());
 }
 
 #[test]

@@ -7,23 +7,23 @@ use mvcc::{ChangeKind, Entry, StoredObject};
 use super::*;
 
 /// sled's smallest files fill a generation, so every write begins a new one.
-const SMALL: HistoryRetention = HistoryRetention {
+pub(super) const SMALL: HistoryRetention = HistoryRetention {
     age: DAY,
     bytes: 4 << 20,
 };
 
-fn put(resource: &str, namespace: &str, name: &str, content: &str) -> WriteOperation {
+pub(super) fn put(resource: &str, namespace: &str, name: &str, content: &str) -> WriteOperation {
     WriteOperation::Put(StoredObject {
         key: Key::new(resource, namespace, name),
         ..object(name, content)
     })
 }
 
-fn delete(resource: &str, namespace: &str, name: &str) -> WriteOperation {
+pub(super) fn delete(resource: &str, namespace: &str, name: &str) -> WriteOperation {
     WriteOperation::Delete(Key::new(resource, namespace, name))
 }
 
-fn within<'a>(resource: &'a str, namespace: &'a str) -> HistoryScope<'a> {
+pub(super) fn within<'a>(resource: &'a str, namespace: &'a str) -> HistoryScope<'a> {
     HistoryScope {
         resource,
         namespace: Some(namespace),
@@ -31,7 +31,7 @@ fn within<'a>(resource: &'a str, namespace: &'a str) -> HistoryScope<'a> {
     }
 }
 
-fn selected(view: &View, scope: HistoryScope<'_>) -> Vec<Arc<Entry>> {
+pub(super) fn selected(view: &View, scope: HistoryScope<'_>) -> Vec<Arc<Entry>> {
     let listed = view.list(scope.resource, scope.namespace, None);
 
     listed
@@ -48,7 +48,7 @@ impl Rig {
     }
 
     /// Creates and deletes large objects in the namespace `eve`, until the present state has left the generations.
-    fn flood(&mut self) {
+    pub(super) fn flood(&mut self) {
         let present = self.machine.state().revision();
         let content = noise(1, 200 << 10);
 
@@ -96,7 +96,7 @@ impl Rig {
 }
 
 /// A member on which Ann has deleted two objects in one transaction.
-fn after_a_deletion(retention: HistoryRetention) -> Rig {
+pub(super) fn after_a_deletion(retention: HistoryRetention) -> Rig {
     let mut rig = Rig::new(retention);
 
     for content in ["one", "two"] {
@@ -111,7 +111,7 @@ fn after_a_deletion(retention: HistoryRetention) -> Rig {
     rig
 }
 
-fn undeleted(rig: &Rig) -> Option<String> {
+pub(super) fn undeleted(rig: &Rig) -> Option<String> {
     Some(
         rig.before_deletion(&Key::new("secrets", "ann", "b"), within("secrets", "ann"))?
             .join(", "),
@@ -142,24 +142,20 @@ fn a_flood_displaces_only_its_own_deletions_and_the_others_go_with_their_age() {
         (Some(vec!["kept".into()]), None)
     );
 
-    assert!(
-        rig.history
-            .reader()
-            .view_at(&[within("secrets", "ann")], Revision(4))
-            .unwrap()
-            .is_none()
-    );
+    let mut secrets = BTreeSet::new();
 
-    let mut secrets = 0;
+    let mut collect = |record: &HistoryRecord| {
+        secrets.extend((*record.key.resource == *"secrets").then_some(record.revision));
+        Ok(true)
+    };
 
-    let mut count =
-        |record: &HistoryRecord| Ok((secrets += usize::from(*record.key.resource == *"secrets"), true).1);
-
-    rig.undeleting().changes(Revision(u64::MAX), &mut count).unwrap();
-
+    rig.undeleting()
+        .changes(Revision(u64::MAX), &mut collect)
+        .unwrap();
     assert_eq!(
-        secrets, 5,
-        "the removal of encryption keys finds two updates and three deletions"
+        secrets.len(),
+        8,
+        "the removal of encryption keys finds every change"
     );
 
     let files = std::fs::read_dir(rig.folder())
@@ -250,6 +246,9 @@ fn damaged_deletions_and_those_before_a_gap_are_given_up() {
     let mut rig = after_a_deletion(SMALL);
     rig.flood();
 
+    // An earlier version removes this folder when it starts.
+    std::fs::remove_dir_all(rig.dir.path().join("history/changes")).unwrap();
+
     for file in std::fs::read_dir(rig.folder()).unwrap() {
         let path = file.unwrap().path();
         let whole = std::fs::read(&path).unwrap();
@@ -337,6 +336,7 @@ fn an_older_view_is_exact_or_refused_and_a_modest_namespace_can_undelete() {
                     };
 
                     let Some(view) = reader.view_at(&[scope], model.revision()).unwrap() else {
+                        assert_eq!(namespace, "eve", "{seed} {scope:?} {}", model.revision());
                         refused += 1;
                         continue;
                     };
@@ -383,7 +383,7 @@ fn an_older_view_is_exact_or_refused_and_a_modest_namespace_can_undelete() {
     }
 
     assert!(
-        exact > 500 && refused > 100,
+        exact > 500 && refused > 30,
         "{exact} views were exact, and {refused} were refused"
     );
 }

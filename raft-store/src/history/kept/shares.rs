@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BinaryHeap, VecDeque};
 use std::sync::Arc;
 
-use crate::history::generation::RevisionTime;
+use crate::history::mark::RevisionTime;
 
-pub(super) const NAMESPACES: &str = "namespaces";
+pub(in crate::history) const NAMESPACES: &str = "namespaces";
 
 /// A namespace and a resource. The objects without a namespace count as one namespace.
-pub(in crate::history) type DeletionGroup = (Arc<str>, Arc<str>);
+pub(in crate::history) type ChangeGroup = (Arc<str>, Arc<str>);
 
 /// One or more consecutive changes of a group.
 pub(in crate::history) trait ShareItem {
@@ -20,7 +20,7 @@ pub(in crate::history) trait ShareItem {
 
 /// What is kept of one group.
 #[derive(Clone)]
-pub(in crate::history) struct DeletionShare<T> {
+pub(in crate::history) struct GroupShare<T> {
     /// Oldest first.
     pub(super) items: VecDeque<T>,
     /// The newest change that the group has lost. All items are newer.
@@ -28,17 +28,17 @@ pub(in crate::history) struct DeletionShare<T> {
 }
 
 #[derive(Clone)]
-pub(in crate::history) struct DeletionShares<T>(pub(super) BTreeMap<DeletionGroup, DeletionShare<T>>);
+pub(in crate::history) struct NamespaceShares<T>(pub(super) BTreeMap<ChangeGroup, GroupShare<T>>);
 
 /// The object of a namespace counts as a part of it, so that no other namespace can displace it.
-pub(super) fn group(resource: &str, namespace: &str, name: &str) -> DeletionGroup {
+pub(super) fn group(resource: &str, namespace: &str, name: &str) -> ChangeGroup {
     (
         if resource == NAMESPACES { name } else { namespace }.into(),
         resource.into(),
     )
 }
 
-impl<T> Default for DeletionShare<T> {
+impl<T> Default for GroupShare<T> {
     fn default() -> Self {
         Self {
             items: VecDeque::new(),
@@ -47,13 +47,13 @@ impl<T> Default for DeletionShare<T> {
     }
 }
 
-impl<T> Default for DeletionShares<T> {
+impl<T> Default for NamespaceShares<T> {
     fn default() -> Self {
         Self(BTreeMap::new())
     }
 }
 
-impl<T: ShareItem> DeletionShare<T> {
+impl<T: ShareItem> GroupShare<T> {
     /// Removes the items up to a change that is lost, and returns their size.
     pub(super) fn lose(&mut self, until: RevisionTime) -> u64 {
         let mut freed = 0;
@@ -74,14 +74,14 @@ impl<T: ShareItem> DeletionShare<T> {
     }
 }
 
-impl<T: ShareItem> DeletionShares<T> {
+impl<T: ShareItem> NamespaceShares<T> {
     /// Adds the newest item of a group.
-    pub(super) fn push(&mut self, group: DeletionGroup, item: T) {
+    pub(super) fn push(&mut self, group: ChangeGroup, item: T) {
         self.0.entry(group).or_default().items.push_back(item);
     }
 
     pub(super) fn bytes(&self) -> u64 {
-        self.0.values().map(DeletionShare::bytes).sum()
+        self.0.values().map(GroupShare::bytes).sum()
     }
 
     /// Removes the oldest item of the largest resource of the largest namespace, until the rest fits.
@@ -145,7 +145,7 @@ mod tests {
             items in prop::collection::vec((0..4_u8, 0..3_u8, 1..100_u64), 0..60),
             bytes_max in 0..3000_u64,
         ) {
-            let mut shares = DeletionShares::default();
+            let mut shares = NamespaceShares::default();
 
             for (revision, (namespace, resource, bytes)) in (1..).zip(items) {
                 shares.push(group(&resource.to_string(), &namespace.to_string(), ""), (revision, bytes));

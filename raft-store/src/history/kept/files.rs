@@ -1,4 +1,4 @@
-//! The files of the kept deletions: a data file of blocks, and its [`DeletionTable`]. Blocks are appended. When some are removed, the
+//! The files of one kind of kept changes: a data file of blocks, and its [`KeptTable`]. Blocks are appended. When some are removed, the
 //! others are copied into a new data file, so a reader can go on with the file that it has.
 //!
 //! A block is compressed as a chunk of a generation is. It has the number of its changes, for each change the distance to the
@@ -15,11 +15,14 @@ use bytes::Bytes;
 use mvcc::Revision;
 use prost::encoding::{decode_varint, encode_varint};
 
-use super::shares::{DeletionGroup, DeletionShares, group};
-use super::table::{DeletionBlock, DeletionTable, name_hash};
-use crate::history::generation::{RevisionTime, compress, decompress};
+use super::kind::KeptKind;
+use super::shares::{ChangeGroup, GroupShare, NamespaceShares, group};
+use super::table::{KeptBlock, KeptTable, name_hash};
+use crate::history::generation::{compress, decompress};
+use crate::history::mark::RevisionTime;
 use crate::history::record::{HistoryRecord, StorableChange as _, damaged};
-use crate::volume::FILE_MODE;
+use crate::space;
+use crate::volume::{FILE_MODE, MountedFileSystem};
 
 const TABLE: &str = "table";
 /// A block ends with the change that exceeds this size before compression.
@@ -27,32 +30,37 @@ const BLOCK_BYTES: usize = 128 << 10;
 /// All unfinished blocks are written when they have this size together.
 const UNFINISHED_BYTES_MAX: usize = 8 << 20;
 
-/// The kept deletions as they were committed. They never change; a [`DeletionsDraft`] makes the next ones.
-pub(in crate::history) struct KeptDeletions {
+/// The kept changes as they were committed. They never change; a [`KeptDraft`] makes the next ones.
+pub(in crate::history) struct KeptChanges {
     data: Arc<File>,
-    table: DeletionTable,
+    table: KeptTable,
     /// The size that the blocks are counted with, and the time of the oldest.
     bytes: u64,
     oldest_us: i64,
 }
 
-/// The limits of the kept deletions.
+/// The limits of the kept changes.
 #[derive(Clone, Copy)]
-pub(in crate::history) struct DeletionLimits {
+pub(in crate::history) struct KeptLimits {
     pub(in crate::history) bytes_max: u64,
+    /// A group that adds more than this at once loses all, because it would only be written to be removed again.
+    pub(in crate::history) added_bytes_max: u64,
     /// What is older than this time may be removed.
     pub(in crate::history) expired_us: i64,
     /// What is older than this time must be removed.
     pub(in crate::history) overdue_us: i64,
 }
 
-/// Adds changes to the kept deletions.
-pub(in crate::history) struct DeletionsDraft {
+/// Adds to the kept changes.
+pub(in crate::history) struct KeptDraft {
     folder: PathBuf,
     data: Arc<File>,
-    table: DeletionTable,
-    unfinished: BTreeMap<DeletionGroup, UnfinishedBlock>,
+    table: KeptTable,
+    unfinished: BTreeMap<ChangeGroup, UnfinishedBlock>,
     unfinished_bytes: usize,
+    limits: KeptLimits,
+    /// The size of the blocks that each group has added.
+    added: BTreeMap<ChangeGroup, u64>,
     compressed: Vec<u8>,
 }
 
@@ -85,12 +93,13 @@ fn create(path: &Path) -> io::Result<File> {
         .open(path)
 }
 
-impl KeptDeletions {
+impl KeptChanges {
     /// `None` if there are none, or if their files are damaged.
-    pub(in crate::history) fn open(folder: &Path) -> Option<Self> {
+    pub(in crate::history) fn open(dir: &Path, kind: KeptKind) -> Option<Self> {
+        let folder = &kind.folder(dir);
         let bytes = fs::read(folder.join(TABLE)).ok()?;
 
-        let opened = DeletionTable::decode(&bytes).and_then(|table| {
+        let opened = KeptTable::decode(kind, &bytes).and_then(|table| {
             let data = File::options()
                 .read(true)
                 .write(true)
@@ -104,11 +113,11 @@ impl KeptDeletions {
         });
 
         opened
-            .inspect_err(|error| tracing::warn!(%error, "failed to read the older deletions of the history"))
+            .inspect_err(|error| tracing::warn!(%error, ?kind, "failed to read an older part of the history"))
             .ok()
     }
 
-    fn new(data: Arc<File>, table: DeletionTable) -> Self {
+    fn new(data: Arc<File>, table: KeptTable) -> Self {
         Self {
             data,
             bytes: table.blocks.bytes(),
@@ -126,36 +135,68 @@ impl KeptDeletions {
         self.bytes
     }
 
-    pub(in crate::history) fn exceed(&self, bounds: DeletionLimits) -> bool {
-        self.bytes > bounds.bytes_max || self.oldest_us < bounds.overdue_us
+    pub(in crate::history) fn exceed(&self, limits: KeptLimits) -> bool {
+        self.bytes > limits.bytes_max
+            || self.oldest_us < limits.overdue_us
+            || self.table.used_length() < self.table.length
     }
 
-    /// The revision after which no deletion in a namespace, or of the namespace `name`, is missing.
-    pub(in crate::history) fn complete_after(&self, resource: &str, namespace: &str, name: &str) -> Revision {
-        let lost = self
-            .table
-            .blocks
-            .0
-            .get(&group(resource, namespace, name))
-            .and_then(|share| share.lost);
-
-        lost.map_or(self.table.from, |lost| lost.revision.max(self.table.from))
+    /// The groups that have or have lost changes.
+    pub(in crate::history) fn groups(&self) -> impl Iterator<Item = &ChangeGroup> {
+        self.table.blocks.0.keys()
     }
 
-    /// Reads the blocks that may have changes after a revision, oldest first. They may have other changes too.
+    /// The groups that have or have lost a change after a revision.
+    pub(in crate::history) fn changed_after(&self, revision: Revision) -> impl Iterator<Item = &ChangeGroup> {
+        self.table.blocks.0.iter().filter_map(move |(group, share)| {
+            let newest = share.items.back().map(|block| block.last).max(share.lost)?;
+            (newest.revision > revision).then_some(group)
+        })
+    }
+
+    /// The place after which no selected change of these groups is missing.
+    pub(in crate::history) fn complete_after(&self, groups: &[ChangeGroup]) -> RevisionTime {
+        let losses = self.shares(groups).filter_map(|share| share.lost);
+        losses.fold(self.table.from, RevisionTime::max)
+    }
+
+    /// The newest change, kept or known to be lost, that is early enough. It reads one block of each group.
+    pub(in crate::history) fn newest(
+        &self,
+        is_early: &dyn Fn(RevisionTime) -> bool,
+        before_read: &dyn Fn() -> io::Result<()>,
+    ) -> io::Result<Option<RevisionTime>> {
+        if !is_early(self.table.from) {
+            return Ok(None);
+        }
+
+        let mut newest = self.table.from;
+
+        for share in self.table.blocks.0.values() {
+            let early = share.items.partition_point(|block| is_early(block.last));
+            let mut marks = Vec::from_iter(share.lost);
+            marks.extend(share.items.range(..early).next_back().map(|block| block.last));
+
+            if let Some(block) = share.items.get(early) {
+                before_read()?;
+                marks.extend(self.read(block)?.iter().map(HistoryRecord::mark));
+            }
+
+            marks.retain(|mark| is_early(*mark));
+            newest = marks.into_iter().fold(newest, RevisionTime::max);
+        }
+
+        Ok(Some(newest))
+    }
+
+    /// Reads the blocks of a group that may have changes after a revision, oldest first. They may have other changes too.
     pub(in crate::history) fn of<'a>(
         &'a self,
-        resource: &str,
-        namespace: &str,
+        group: &ChangeGroup,
         name: Option<&str>,
         after: Revision,
     ) -> impl DoubleEndedIterator<Item = io::Result<Vec<HistoryRecord>>> + use<'a> {
-        let share = self
-            .table
-            .blocks
-            .0
-            .get(&group(resource, namespace, name.unwrap_or_default()));
-
+        let share = self.table.blocks.0.get(group);
         let hash = name.map(name_hash);
         let blocks = share.into_iter().flat_map(|share| &share.items);
 
@@ -165,25 +206,32 @@ impl KeptDeletions {
             .map(|block| self.read(block))
     }
 
-    /// Reads all blocks, the one with the newest change first.
-    pub(in crate::history) fn all(&self) -> impl Iterator<Item = io::Result<Vec<HistoryRecord>>> {
-        let mut blocks: Vec<_> = self
-            .table
-            .blocks
-            .0
-            .values()
-            .flat_map(|share| &share.items)
-            .collect();
+    /// Reads the blocks of some groups that may have changes up to a revision, the one with the newest change first.
+    pub(in crate::history) fn newest_first<'a>(
+        &'a self,
+        groups: &[ChangeGroup],
+        until: Revision,
+    ) -> impl Iterator<Item = io::Result<Vec<HistoryRecord>>> + use<'a> {
+        let mut blocks: Vec<&'a KeptBlock> = Vec::new();
+
+        for share in self.shares(groups) {
+            let earlier = share.items.partition_point(|block| block.last.revision < until);
+            blocks.extend(share.items.iter().take(earlier + 1));
+        }
 
         blocks.sort_unstable_by_key(|block| block.last);
         blocks.into_iter().rev().map(|block| self.read(block))
     }
 
-    fn read(&self, block: &DeletionBlock) -> io::Result<Vec<HistoryRecord>> {
+    fn shares<'a>(&'a self, groups: &[ChangeGroup]) -> impl Iterator<Item = &'a GroupShare<KeptBlock>> {
+        groups.iter().filter_map(|group| self.table.blocks.0.get(group))
+    }
+
+    fn read(&self, block: &KeptBlock) -> io::Result<Vec<HistoryRecord>> {
         let stored = stored(&self.data, block)?;
 
         if crc32fast::hash(&stored) != block.checksum {
-            return Err(damaged("a block of older deletions has a wrong checksum"));
+            return Err(damaged("a block of older changes has a wrong checksum"));
         }
 
         let mut rest = Bytes::from(decompress(stored)?);
@@ -199,20 +247,24 @@ impl KeptDeletions {
     }
 }
 
-fn stored(data: &File, block: &DeletionBlock) -> io::Result<Vec<u8>> {
+fn stored(data: &File, block: &KeptBlock) -> io::Result<Vec<u8>> {
     let mut bytes = vec![0; block.length as usize];
     data.read_exact_at(&mut bytes, block.offset)?;
     Ok(bytes)
 }
 
-impl DeletionsDraft {
-    /// Prepares for the changes after `from`. It continues the earlier deletions if they reach that far, and removes them
+impl KeptDraft {
+    /// Prepares for the changes after `from`. It continues the earlier ones if they reach that far, and removes them
     /// otherwise.
     pub(in crate::history) fn begin(
-        folder: &Path,
-        earlier: Option<&KeptDeletions>,
+        dir: &Path,
+        kind: KeptKind,
+        earlier: Option<&KeptChanges>,
         from: RevisionTime,
+        limits: KeptLimits,
     ) -> io::Result<Self> {
+        let folder = &kind.folder(dir);
+
         let (data, table) = match earlier.filter(|earlier| earlier.until().revision >= from.revision) {
             Some(earlier) => {
                 // An interrupted draft may have left blocks.
@@ -222,12 +274,13 @@ impl DeletionsDraft {
             None => {
                 remove(folder);
                 fs::create_dir_all(folder)?;
-                let blocks = DeletionShares::default();
+                let blocks = NamespaceShares::default();
 
-                let table = DeletionTable {
+                let table = KeptTable {
+                    kind,
                     number: 0,
                     length: 0,
-                    from: from.revision,
+                    from,
                     until: from,
                     blocks,
                 };
@@ -245,28 +298,35 @@ impl DeletionsDraft {
             table,
             unfinished,
             unfinished_bytes: 0,
+            limits,
+            added: BTreeMap::new(),
             compressed,
         })
     }
 
-    /// Adds the next change of its group, unless the earlier deletions cover its revision.
+    pub(super) fn kind(&self) -> KeptKind {
+        self.table.kind
+    }
+
+    /// Adds the next change of its group, unless the earlier ones cover its revision.
     pub(super) fn add(&mut self, record: &HistoryRecord, before: Revision) -> io::Result<()> {
         if record.revision <= self.table.until.revision {
             return Ok(());
         }
 
         let group = group(&record.key.resource, &record.key.namespace, &record.key.name);
+
+        if self.added.get(&group) > Some(&self.limits.added_bytes_max) {
+            self.lose(group, record.mark());
+            return Ok(());
+        }
+
         let block = self.unfinished.entry(group.clone()).or_default();
         let had = block.records.len();
         record.encode(&mut block.records);
         encode_varint(record.revision.0 - before.0, &mut block.distances);
         block.names.push(name_hash(&record.key.name));
-
-        block.last = RevisionTime {
-            revision: record.revision,
-            time_us: record.time_us,
-        };
-
+        block.last = record.mark();
         self.unfinished_bytes += block.records.len() - had;
 
         if block.records.len() >= BLOCK_BYTES {
@@ -281,34 +341,27 @@ impl DeletionsDraft {
     }
 
     /// Records that a group lacks a change, which is newer than all that were added to it.
-    pub(super) fn lose(&mut self, group: DeletionGroup, until: RevisionTime) {
+    pub(super) fn lose(&mut self, group: ChangeGroup, until: RevisionTime) {
         self.table.blocks.0.entry(group).or_default().lose(until);
     }
 
     /// Applies the limits, and makes the changes up to `until` durable.
-    pub(in crate::history) fn commit(
-        mut self,
-        until: RevisionTime,
-        bounds: DeletionLimits,
-    ) -> io::Result<KeptDeletions> {
+    pub(in crate::history) fn commit(mut self, until: RevisionTime) -> io::Result<KeptChanges> {
+        let limits = self.limits;
         self.finish_all()?;
         self.table.until = self.table.until.max(until);
 
         // Both limits remove more than they have to, because each removal copies the file.
-        let is_overdue = self.table.oldest_us() < bounds.overdue_us;
+        let is_overdue = self.table.oldest_us() < limits.overdue_us;
 
         self.table
-            .forget(if is_overdue { bounds.expired_us } else { i64::MIN });
+            .forget(if is_overdue { limits.expired_us } else { i64::MIN });
 
-        if self.table.blocks.bytes() > bounds.bytes_max {
-            self.table.blocks.trim(bounds.bytes_max / 4 * 3);
+        if self.table.blocks.bytes() > limits.bytes_max {
+            self.table.blocks.trim(limits.bytes_max / 4 * 3);
         }
 
         self.reclaim()?;
-
-        if cfg!(debug_assertions) {
-            self.table.check();
-        }
 
         // The table must not name blocks that a power cut can lose.
         self.data.sync_data()?;
@@ -331,20 +384,15 @@ impl DeletionsDraft {
             }
         }
 
-        Ok(KeptDeletions::new(self.data, self.table))
+        Ok(KeptChanges::new(self.data, self.table))
     }
 
-    /// Copies the blocks into a new data file if the present one has others too.
+    /// Copies the blocks into a new data file if the present one has others too. On a full disk, a later draft does that.
     fn reclaim(&mut self) -> io::Result<()> {
-        let blocks: Vec<_> = self
-            .table
-            .blocks
-            .0
-            .values_mut()
-            .flat_map(|share| &mut share.items)
-            .collect();
+        let used = self.table.used_length();
+        let lacks_space = |free| free < used + space::FREE_BYTES_MIN;
 
-        if blocks.iter().map(|block| u64::from(block.length)).sum::<u64>() == self.table.length {
+        if used == self.table.length || MountedFileSystem::free_bytes(&self.folder).is_ok_and(lacks_space) {
             return Ok(());
         }
 
@@ -352,10 +400,20 @@ impl DeletionsDraft {
         self.table.length = 0;
         let mut data = create(&data_path(&self.folder, self.table.number))?;
 
-        for block in blocks {
+        for block in self
+            .table
+            .blocks
+            .0
+            .values_mut()
+            .flat_map(|share| &mut share.items)
+        {
             data.write_all(&stored(&self.data, block)?)?;
             block.offset = self.table.length;
             self.table.length += u64::from(block.length);
+        }
+
+        if cfg!(debug_assertions) {
+            self.table.check();
         }
 
         self.data = Arc::new(data);
@@ -370,7 +428,7 @@ impl DeletionsDraft {
         Ok(())
     }
 
-    fn finish(&mut self, group: DeletionGroup) -> io::Result<()> {
+    fn finish(&mut self, group: ChangeGroup) -> io::Result<()> {
         let UnfinishedBlock {
             distances,
             records,
@@ -386,10 +444,11 @@ impl DeletionsDraft {
         let length = u32::try_from(bytes.len()).expect("a block is small");
         self.data.write_all_at(bytes, offset)?;
         self.table.length += u64::from(length);
+        *self.added.entry(group.clone()).or_default() += u64::from(length);
         names.sort_unstable();
         names.dedup();
 
-        let block = DeletionBlock {
+        let block = KeptBlock {
             offset,
             length,
             checksum: crc32fast::hash(bytes),

@@ -5,7 +5,8 @@
 //! group: <namespace> <resource> <lost, or revision 0> <count> (<offset> <length> <CRC-32> <last> <names>)*
 //! ```
 //!
-//! Numbers are varints. A mark is a revision and a time. Texts and lists begin with their length.
+//! Numbers are varints. A mark is a revision and a time; in format 1, which the deletions have, `from` is only a revision.
+//! Texts and lists begin with their length.
 
 use std::io;
 use std::sync::Arc;
@@ -13,30 +14,31 @@ use std::sync::Arc;
 use mvcc::Revision;
 use prost::encoding::{decode_varint, encode_varint};
 
-use super::shares::{DeletionShare, DeletionShares, ShareItem};
-use crate::history::generation::RevisionTime;
+use super::kind::KeptKind;
+use super::shares::{GroupShare, NamespaceShares, ShareItem};
+use crate::history::mark::RevisionTime;
 use crate::history::record::damaged;
 
-const FORMAT: u64 = 1;
 /// What a block is counted with besides its bytes. It covers its entry in the file, and bounds the memory of the table.
 const BLOCK_OVERHEAD_BYTES: u64 = 1 << 10;
 /// Number of groups without blocks whose loss is remembered. Beyond it, the oldest losses count for all groups.
 const LOSSES_MAX: usize = 16_384;
 
 #[derive(Clone)]
-pub(super) struct DeletionTable {
+pub(super) struct KeptTable {
+    pub(super) kind: KeptKind,
     /// The number in the name of the data file, and the length of its valid part.
     pub(super) number: u64,
     pub(super) length: u64,
-    /// Every deletion after `from`, up to `until`, is in a block, unless its group has lost it.
-    pub(super) from: Revision,
+    /// Every selected change after `from`, up to `until`, is in a block, unless its group has lost it.
+    pub(super) from: RevisionTime,
     pub(super) until: RevisionTime,
-    pub(super) blocks: DeletionShares<DeletionBlock>,
+    pub(super) blocks: NamespaceShares<KeptBlock>,
 }
 
 /// Changes of one group, compressed together.
 #[derive(Clone)]
-pub(super) struct DeletionBlock {
+pub(super) struct KeptBlock {
     pub(super) offset: u64,
     pub(super) length: u32,
     pub(super) checksum: u32,
@@ -45,13 +47,20 @@ pub(super) struct DeletionBlock {
     pub(super) names: Arc<[u16]>,
 }
 
+fn format(kind: KeptKind) -> u64 {
+    match kind {
+        KeptKind::Deletions => 1,
+        KeptKind::Changes => 2,
+    }
+}
+
 /// It must never change.
 pub(super) fn name_hash(name: &str) -> u16 {
     let [low, high, ..] = crc32fast::hash(name.as_bytes()).to_le_bytes();
     u16::from_le_bytes([low, high])
 }
 
-impl ShareItem for DeletionBlock {
+impl ShareItem for KeptBlock {
     fn bytes(&self) -> u64 {
         u64::from(self.length) + 3 * self.names.len() as u64 + BLOCK_OVERHEAD_BYTES
     }
@@ -61,12 +70,10 @@ impl ShareItem for DeletionBlock {
     }
 }
 
-impl DeletionTable {
+impl KeptTable {
     /// The time of the oldest block or loss.
     pub(super) fn oldest_us(&self) -> i64 {
-        let oldest = |share: &DeletionShare<DeletionBlock>| {
-            share.lost.or(share.items.front().map(DeletionBlock::last))
-        };
+        let oldest = |share: &GroupShare<KeptBlock>| share.lost.or(share.items.front().map(KeptBlock::last));
 
         self.blocks
             .0
@@ -77,21 +84,24 @@ impl DeletionTable {
             .unwrap_or(i64::MAX)
     }
 
+    /// The bytes of the data file that belong to a block.
+    pub(super) fn used_length(&self) -> u64 {
+        let blocks = self.blocks.0.values().flat_map(|share| &share.items);
+        blocks.map(|block| u64::from(block.length)).sum()
+    }
+
     /// Removes the blocks and the losses before a time, and the losses beyond their limit.
     pub(super) fn forget(&mut self, before_us: i64) {
         let shares = self.blocks.0.values();
 
         let marks = shares
             .clone()
-            .flat_map(|share| share.items.iter().map(DeletionBlock::last).chain(share.lost));
+            .flat_map(|share| share.items.iter().map(KeptBlock::last).chain(share.lost));
 
-        let aged = marks
-            .filter(|mark| mark.time_us < before_us)
-            .map(|mark| mark.revision)
-            .max();
+        let aged = marks.filter(|mark| mark.time_us < before_us).max();
 
         let emptied = shares.filter(|share| share.items.is_empty());
-        let mut losses: Vec<_> = emptied.filter_map(|share| Some(share.lost?.revision)).collect();
+        let mut losses: Vec<_> = emptied.filter_map(|share| share.lost).collect();
         losses.sort_unstable();
         let surplus = losses.into_iter().rev().nth(LOSSES_MAX);
         let from = self.from.max(aged.max(surplus).unwrap_or_default());
@@ -100,14 +110,14 @@ impl DeletionTable {
         self.blocks.0.retain(|_, share| {
             share
                 .items
-                .retain(|block| block.last.revision > aged.unwrap_or_default());
+                .retain(|block| block.last.revision > aged.unwrap_or_default().revision);
 
-            share.lost = share.lost.filter(|lost| lost.revision > from);
+            share.lost = share.lost.filter(|lost| lost.revision > from.revision);
             !share.items.is_empty() || share.lost.is_some()
         });
     }
 
-    /// Asserts that the blocks fill the data file exactly, as they do after a commit, and that their names can be searched.
+    /// Asserts that the blocks fill the data file exactly, as they do after it was copied, and that their names can be searched.
     pub(super) fn check(&self) {
         let mut blocks: Vec<_> = self.blocks.0.values().flat_map(|share| &share.items).collect();
         blocks.sort_unstable_by_key(|block| block.offset);
@@ -131,7 +141,13 @@ impl DeletionTable {
 
         let mark = |mark: RevisionTime| [mark.revision.0, mark.time_us.cast_unsigned()];
         let mut out = Vec::new();
-        numbers(&mut out, &[FORMAT, self.number, self.length, self.from.0]);
+        numbers(&mut out, &[format(self.kind), self.number, self.length]);
+
+        match self.kind {
+            KeptKind::Deletions => numbers(&mut out, &[self.from.revision.0]),
+            KeptKind::Changes => numbers(&mut out, &mark(self.from)),
+        }
+
         numbers(&mut out, &mark(self.until));
 
         for ((namespace, resource), share) in &self.blocks.0 {
@@ -164,20 +180,28 @@ impl DeletionTable {
         out
     }
 
-    pub(super) fn decode(bytes: &[u8]) -> io::Result<Self> {
+    pub(super) fn decode(kind: KeptKind, bytes: &[u8]) -> io::Result<Self> {
         let is_whole = |(content, sum): &(&[u8], &[u8; 4])| crc32fast::hash(content).to_le_bytes() == **sum;
         let whole = bytes.split_last_chunk().filter(is_whole);
         let mut fields = TableCursor(whole.ok_or_else(|| damaged("the table has a wrong checksum"))?.0);
 
-        if fields.number::<u64>()? != FORMAT {
+        if fields.number::<u64>()? != format(kind) {
             return Err(damaged("the table has an unknown format"));
         }
 
         let number = fields.number()?;
         let length = fields.number()?;
-        let from = Revision(fields.number()?);
+
+        let from = match kind {
+            KeptKind::Deletions => RevisionTime {
+                revision: Revision(fields.number()?),
+                time_us: 0,
+            },
+            KeptKind::Changes => fields.mark()?,
+        };
+
         let until = fields.mark()?;
-        let mut blocks = DeletionShares::default();
+        let mut blocks = NamespaceShares::default();
 
         while !fields.0.is_empty() {
             let group = (fields.text()?, fields.text()?);
@@ -187,10 +211,11 @@ impl DeletionTable {
                 .map(|_| fields.block())
                 .collect::<io::Result<_>>()?;
 
-            blocks.0.insert(group, DeletionShare { items, lost });
+            blocks.0.insert(group, GroupShare { items, lost });
         }
 
         Ok(Self {
+            kind,
             number,
             length,
             from,
@@ -227,7 +252,7 @@ impl TableCursor<'_> {
         Ok(str::from_utf8(bytes).map_err(damaged)?.into())
     }
 
-    fn block(&mut self) -> io::Result<DeletionBlock> {
+    fn block(&mut self) -> io::Result<KeptBlock> {
         let offset = self.number()?;
         let length = self.number()?;
         let checksum = self.number()?;
@@ -237,7 +262,7 @@ impl TableCursor<'_> {
             .map(|_| self.number::<u16>())
             .collect::<io::Result<_>>()?;
 
-        Ok(DeletionBlock {
+        Ok(KeptBlock {
             offset,
             length,
             checksum,
@@ -254,12 +279,13 @@ mod tests {
     #[test]
     #[should_panic(expected = "the data file ends with the last block")]
     fn the_check_finds_data_without_a_block() {
-        let table = DeletionTable {
+        let table = KeptTable {
+            kind: KeptKind::Deletions,
             number: 0,
             length: 1,
-            from: Revision::ZERO,
+            from: RevisionTime::default(),
             until: RevisionTime::default(),
-            blocks: DeletionShares::default(),
+            blocks: NamespaceShares::default(),
         };
 
         table.check();
