@@ -70,7 +70,7 @@ pub(crate) fn state_at(store: &Store, namespace: &str, at: RestoreTarget) -> io:
 
     let revision = match at {
         RestoreTarget::Latest => None,
-        RestoreTarget::Time(time) => reader.revision_at("namespaces", time.as_microsecond())?,
+        RestoreTarget::Time(time) => reader.kept_revision_at("namespaces", time.as_microsecond())?,
         RestoreTarget::Revision(revision) => Some(Revision(revision)),
     };
 
@@ -81,13 +81,29 @@ pub(crate) fn state_at(store: &Store, namespace: &str, at: RestoreTarget) -> io:
     let oldest = reader.oldest();
     let newest = reader.now().revision();
 
-    if !(oldest.revision..=newest).contains(&revision) {
+    if revision > newest {
         return Ok(None);
     }
 
     let mut changed = BTreeSet::new();
     let mut time_us = oldest.time_us;
     let mut next = newest;
+
+    // Before the oldest state, each namespace has a history of its own length.
+    if revision < oldest.revision {
+        let Some((scopes, found_us)) = reader
+            .kept_scopes_after(revision)
+            .zip(reader.kept_time_of(revision)?)
+        else {
+            return Ok(None);
+        };
+
+        changed.extend(scopes.into_iter().filter(|(resource, own)| {
+            ["", namespace].contains(&&**own) || (&**resource, &**own) == ("configmaps", "kube-system")
+        }));
+
+        time_us = found_us;
+    }
 
     reader.changes(newest, &mut |record| {
         let key = &record.key;

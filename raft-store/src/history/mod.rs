@@ -179,9 +179,11 @@ impl History {
 
     /// The size of the files.
     pub fn bytes(&self) -> u64 {
-        let generations = self.inventory().generations.clone();
-
-        let kept = self.inventory().kept.clone();
+        let inventory = self.inventory();
+        let waiting = inventory.backlog.iter().flat_map(|backlog| &backlog.generations);
+        let generations: Vec<_> = waiting.chain(&inventory.generations).cloned().collect();
+        let kept = inventory.kept.clone();
+        drop(inventory);
 
         kept.iter().flatten().map(|kept| kept.bytes()).sum::<u64>()
             + generations

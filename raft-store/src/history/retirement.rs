@@ -19,7 +19,7 @@ const SHORT_BYTES: u64 = 32 << 20;
 
 /// The history that was given up because the disk was too slow, until what is kept of it is written.
 pub(super) struct RetirementBacklog {
-    generations: Vec<(RevisionRange, Arc<HistoryGeneration>)>,
+    pub(super) generations: Vec<(RevisionRange, Arc<HistoryGeneration>)>,
     /// The changes after these generations.
     extent: RevisionRange,
     unwritten: UnwrittenChanges,
@@ -265,7 +265,7 @@ impl History {
 
         let (bytes_max, added_bytes_max) = match kind {
             KeptKind::Deletions => (generation_bytes, u64::MAX),
-            KeptKind::Changes => (2 * affordable_bytes, affordable_bytes / 2),
+            KeptKind::Changes => (2 * affordable_bytes, affordable_bytes / 4),
         };
 
         let offsets = self.offsets();

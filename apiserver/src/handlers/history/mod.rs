@@ -136,12 +136,12 @@ pub(crate) fn view_at(
     scope: HistoryScope<'_>,
     moment: HistoryPoint,
 ) -> ApiResult<View> {
-    let revision = revision_of(reader, scope.resource, moment)?;
+    let view = match revision_of(reader, scope.resource, moment) {
+        Err(ApiError::Expired { .. }) => None,
+        revision => reader.view_at(&[scope], revision?).map_err(unreadable)?,
+    };
 
-    let view = reader
-        .view_at(&[scope], revision)
-        .map_err(unreadable)?
-        .ok_or_else(|| too_old(reader, scope.resource))?;
+    let view = view.ok_or_else(|| expired(reader, scope.resource, reader.oldest_of(scope)))?;
 
     Ok(if reach.covers(view.revision()) {
         view
@@ -165,7 +165,7 @@ pub(crate) fn revision_of(
         ))),
         HistoryPoint::Time(time) => {
             let found = reader
-                .revision_at(resource, time.as_microsecond())
+                .kept_revision_at(resource, time.as_microsecond())
                 .map_err(unreadable)?;
 
             found.ok_or_else(|| too_old(reader, resource))
@@ -174,22 +174,35 @@ pub(crate) fn revision_of(
 }
 
 pub(crate) fn too_old(reader: &HistoryReader, resource: &str) -> ApiError {
-    let RevisionTime { revision, time_us } = reader.oldest();
+    expired(reader, resource, reader.oldest())
+}
 
-    let text = match FLEETING.contains(&resource) {
-        true => format!("the history of {resource} reaches back ten minutes at most"),
-        false => {
-            format!(
-                "the history of this server reaches back to {:.3}, revision {revision}",
-                time(time_us)
-            )
-        }
+/// `oldest` is where the history of the requested objects begins.
+fn expired(reader: &HistoryReader, resource: &str, oldest: RevisionTime) -> ApiError {
+    let RevisionTime { revision, time_us } = oldest;
+    let whose = if oldest == reader.oldest() {
+        "of this server"
+    } else {
+        "of these objects"
+    };
+
+    let text = if FLEETING.contains(&resource) {
+        format!("the history of {resource} reaches back ten minutes at most")
+    } else {
+        format!(
+            "the history {whose} reaches back to {:.3}, revision {revision}",
+            time(time_us)
+        )
     };
 
     ApiError::Expired { text, resume: None }
 }
 
 pub(crate) fn unreadable(error: std::io::Error) -> ApiError {
+    if error.kind() == std::io::ErrorKind::WouldBlock {
+        return ApiError::Unavailable(error.to_string());
+    }
+
     ApiError::Internal(format!("cannot read the history of this server: {error}"))
 }
 

@@ -59,7 +59,7 @@ pub(crate) async fn report(context: &RequestContext, kind: &Arc<ServedKind>) -> 
             )),
         }?;
 
-        report["since"] = since(reader.oldest());
+        report["since"] = since(reader.oldest_of(HistoryScope::of(&object.key)));
         Ok(reply::tree(200, PLAIN, &report))
     });
 

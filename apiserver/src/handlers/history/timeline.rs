@@ -3,7 +3,7 @@
 
 use super::deletions::DeletionTracer;
 use super::reach::{ReadableRevisions, granted};
-use super::{HistoryPoint, automatic, hides_automatic, limit, revision_of, since, too_old, unreadable};
+use super::{HistoryPoint, automatic, expired, hides_automatic, limit, revision_of, since, unreadable};
 use crate::resources::status::{ApiError, ApiResult};
 use crate::state::context::RequestContext;
 use access::GrantScope;
@@ -50,12 +50,19 @@ fn page(context: &RequestContext, reader: &HistoryReader) -> ApiResult<Tree> {
         until
     };
 
-    if is_strict && earliest < reader.oldest().revision {
-        return Err(too_old(reader, ""));
+    let namespace = context.query.text("namespace");
+
+    let oldest = if namespace.is_empty() {
+        reader.oldest()
+    } else {
+        reader.oldest_in(namespace)
+    };
+
+    if is_strict && earliest < oldest.revision {
+        return Err(expired(reader, "", oldest));
     }
 
     let most = limit(context, CHANGES_DEFAULT, CHANGES_MAX)?;
-    let namespace = context.query.text("namespace");
     let mut changes = Vec::new();
     let mut resume = None;
     let mut examined = 0;
@@ -101,8 +108,14 @@ fn page(context: &RequestContext, reader: &HistoryReader) -> ApiResult<Tree> {
         Ok(true)
     };
 
-    reader.changes(until, &mut visit).map_err(unreadable)?;
-    Ok(json!({"since": since(reader.oldest()), "revision": until.0, "changes": changes, "continue": resume}))
+    let visited = if namespace.is_empty() {
+        reader.changes(until, &mut visit)
+    } else {
+        reader.changes_in(namespace, until, &mut visit)
+    };
+
+    visited.map_err(unreadable)?;
+    Ok(json!({"since": since(oldest), "revision": until.0, "changes": changes, "continue": resume}))
 }
 
 /// The changes that the user may see.

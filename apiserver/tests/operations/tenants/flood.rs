@@ -1,4 +1,4 @@
-//! The large writes of one namespace push the history of the others out, but not their deletions.
+//! The large writes of one namespace push neither the history nor the deletions of the others out.
 
 use super::{MAPS, ONE, SHOP, UNDELETE_ONE, UNDELETE_SHOP, bound, move_in, move_out, write};
 use crate::loopback::{must, send};
@@ -179,10 +179,16 @@ async fn after_a_flood_the_others_undelete_with_the_same_permissions() {
     let deleted = cluster.store.revision();
     cluster.flood().await;
 
-    assert_says(
-        &must(admin, 410, "GET", &format!("{ONE}?at=rev:{at}"), NONE).await,
-        "reaches back to",
-    );
+    let earlier = must(admin, 200, "GET", &format!("{ONE}?at=rev:{at}"), NONE).await;
+    assert_eq!(earlier["data"]["value"], "private");
+
+    let changes = format!("/kontiki/v1/changes?strict=true&from=rev:{at}&to=rev:{deleted}");
+    let listed = must(admin, 200, "GET", &format!("{changes}&namespace=shop"), NONE).await;
+    assert_eq!(listed["changes"][0]["resource"], "namespaces", "{listed}");
+
+    for path in [changes, format!("{}?at=rev:{at}", crate::MAPS)] {
+        assert_says(&must(admin, 410, "GET", &path, NONE).await, "reaches back to");
+    }
 
     let report = must(admin, 200, "POST", UNDELETE_SHOP, NONE).await;
 

@@ -20,7 +20,7 @@ const SYNC_AGE_MAX: Duration = Duration::from_secs(5);
 /// A sync that has not ended after this time hangs.
 const SYNC_WAIT_MAX: Duration = Duration::from_secs(5);
 const PROBE_WAIT_MAX: Duration = Duration::from_millis(2500);
-/// The history is written only while 256 MiB are free, which a smaller disk hardly ever has.
+/// On a smaller disk, the log and its reserve often leave the history no room.
 const HISTORY_DISK_BYTES_MIN: u64 = 512 << 20;
 const MEMORY_PERCENT_MAX: u64 = 90;
 /// With less room below the memory limit, most objects cannot be created.
@@ -91,7 +91,7 @@ impl DataDirChecks {
         }));
 
         if store.history().is_failing() {
-            let what = format!("{server} cannot write the history, and keeps only the last minutes");
+            let what = format!("{server} cannot write the history, and keeps new changes only in memory");
 
             found.push(
                 match disk
@@ -105,7 +105,7 @@ impl DataDirChecks {
                     ),
                     false => {
                         let fix = format!(
-                            "it needs 256 MiB of free space; for other causes, {}",
+                            "it needs 32 MiB of free space; for other causes, {}",
                             server.log()
                         );
 

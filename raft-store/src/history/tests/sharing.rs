@@ -117,12 +117,12 @@ fn the_kept_changes_of_an_object_and_of_a_namespace_are_in_order() {
 fn a_full_disk_costs_the_oldest_changes_of_the_largest_namespace() {
     let mut rig = after_a_deletion(HistoryRetention {
         age: DAY,
-        bytes: 128 << 20,
+        bytes: 256 << 20,
     });
 
     let content = noise(1, 1 << 20);
 
-    for _ in 0..16 {
+    for _ in 0..10 {
         (0..4).for_each(|_| rig.commit(vec![put("configmaps", "eve", "large", &content)]));
         rig.history.write();
         rig.compact();
@@ -136,7 +136,7 @@ fn a_full_disk_costs_the_oldest_changes_of_the_largest_namespace() {
     rig.compact();
 
     assert!(size(rig.dir.path()) < before / 2, "the log gets room");
-    assert!(rig.refused_times(within("configmaps", "eve")) > 32);
+    assert!(rig.refused_times(within("configmaps", "eve")) > 20);
 
     // Another program takes that room too, so nothing can be written.
     rig.fill_disk(0);
