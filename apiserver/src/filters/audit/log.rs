@@ -8,6 +8,7 @@
 //! Upstream: `k8s.io/apiserver/plugin/pkg/audit/log`.
 
 use super::buffer_shares::{BufferShares, PartyId};
+use super::merge::merge;
 use jiff::Timestamp;
 use std::fs::{self, File};
 use std::io::{self, Write as _};
@@ -15,6 +16,7 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
+use std::thread::JoinHandle;
 use std::time::Duration;
 
 /// Size limit of the buffer: about twelve thousand events, and half of them for one party.
@@ -217,6 +219,8 @@ struct RotatingFile {
     limits: AuditLimits,
     file: File,
     bytes: u64,
+    /// The thread that reduces the rotated files to their number. Events would be dropped if the writer did that.
+    reducing: Option<JoinHandle<()>>,
 }
 
 impl RotatingFile {
@@ -229,6 +233,7 @@ impl RotatingFile {
             limits,
             file,
             bytes,
+            reducing: None,
         })
     }
 
@@ -264,15 +269,38 @@ impl RotatingFile {
             at += Duration::from_millis(1);
         };
 
+        self.finish_reducing();
         fs::rename(&self.path, aside)?;
-        let backups = backups(&self.path, &stem)?;
+        *self = Self::open(&self.path, self.limits)?;
 
-        for old in &backups[..backups.len().saturating_sub(self.limits.backups_max)] {
-            fs::remove_file(old)?;
+        let backups = backups(&self.path, &stem)?;
+        let limits = self.limits;
+        let thread = std::thread::Builder::new().name("audit-merge".into());
+
+        self.reducing = Some(thread.spawn(move || reduce(&backups, limits))?);
+        Ok(())
+    }
+
+    fn finish_reducing(&mut self) {
+        // A panic has been logged, and the next rotation tries again.
+        drop(self.reducing.take().map(JoinHandle::join));
+    }
+}
+
+/// Merges each rotated file beyond their number into the next one.
+fn reduce(backups: &[PathBuf], limits: AuditLimits) {
+    let surplus = backups.len().saturating_sub(limits.backups_max);
+
+    for (at, oldest) in backups.iter().enumerate().take(surplus) {
+        if let Some(next) = backups.get(at + 1)
+            && let Err(error) = merge(oldest, next, limits.file_bytes_max)
+        {
+            tracing::warn!(%error, file = %oldest.display(), "failed to keep the events of an old audit log");
         }
 
-        *self = Self::open(&self.path, self.limits)?;
-        Ok(())
+        if let Err(error) = fs::remove_file(oldest) {
+            tracing::warn!(%error, file = %oldest.display(), "failed to remove an old audit log");
+        }
     }
 }
 
@@ -336,7 +364,9 @@ mod tests {
         let folder = folder("rotated");
         let path = folder.join("audit.log");
 
-        let log = AuditLog::open(
+        fs::create_dir_all(&folder).expect("made");
+
+        let mut file = RotatingFile::open(
             &path,
             AuditLimits {
                 file_bytes_max: 10,
@@ -346,10 +376,10 @@ mod tests {
         .expect("opened");
 
         for event in ["one-one\n", "two-two\n", "three-3\n", "four-44\n"] {
-            log.add(PartyId::of("ann"), event.as_bytes());
-            log.flush();
+            file.write(event.as_bytes()).expect("written");
         }
 
+        file.finish_reducing();
         assert_eq!(fs::read_to_string(&path).expect("readable"), "four-44\n");
 
         let texts: Vec<String> = backups(&path, "audit")

@@ -6,6 +6,7 @@
 mod buffer_shares;
 mod event;
 mod log;
+mod merge;
 mod object_identity;
 mod policy;
 pub(crate) mod redact;

@@ -23,12 +23,16 @@ pub(crate) struct FairSlots(Arc<WeightedQueue>);
 /// The party of a user. An editor of a namespace can create any number of service accounts, so those of one namespace are one
 /// party.
 pub(crate) fn party(user: &UserInfo) -> &str {
-    if !user.name.starts_with("system:serviceaccount:") {
-        return &user.name;
+    party_of_name(&user.name)
+}
+
+pub(crate) fn party_of_name(name: &str) -> &str {
+    if !name.starts_with("system:serviceaccount:") {
+        return name;
     }
 
-    let last_colon = memchr::memrchr(b':', user.name.as_bytes()).expect("the prefix has one");
-    &user.name[..last_colon]
+    let last_colon = memchr::memrchr(b':', name.as_bytes()).expect("the prefix has one");
+    &name[..last_colon]
 }
 
 impl FairSlots {
