@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::error::FlexError;
 use super::{
-    VolumeError, VolumePlugin, VolumeSetupRequest, empty_dir, labels, layout, mounts, ownership, program,
+    VolumeError, VolumePlugin, VolumeSetupRequest, empty_dir, labels, layout, mounts, pending_group, program,
     volumes_dir,
 };
 use crate::context::AgentContext;
@@ -106,19 +106,11 @@ pub(super) async fn mount(
         )
         .await?;
 
-    call(&mounted.driver, &["mount", &mounted.path, &options]).await?;
-
     if source["readOnly"] != true && capabilities["fsGroup"] != false {
-        let changed = ownership::give_to_pod(&shared.recorder, path, request.pod).await;
-
-        if changed.is_err() {
-            // A volume that stays mounted counts as set up, and the pod would start without its group.
-            call(&mounted.driver, &["unmount", &mounted.path]).await?;
-        }
-
-        changed.map_err(VolumeError::io("change the group of", path))?;
+        pending_group::note(&request)?;
     }
 
+    call(&mounted.driver, &["mount", &mounted.path, &options]).await?;
     Ok(())
 }
 

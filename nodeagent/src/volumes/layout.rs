@@ -46,6 +46,8 @@ pub(super) enum ClaimFact {
     Source,
     /// The directory of the dataset of a built-in volume. It is written before the mount.
     Dataset,
+    /// The path whose files do not all have the pod's group yet. A volume that is no claim can have it too.
+    PendingGroup,
 }
 
 impl ClaimFact {
@@ -57,6 +59,7 @@ impl ClaimFact {
             ClaimFact::HostPath => "host-paths",
             ClaimFact::Source => "local-devices",
             ClaimFact::Dataset => "claim-copies",
+            ClaimFact::PendingGroup => "pending-groups",
         }
     }
 

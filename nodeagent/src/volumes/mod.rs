@@ -30,6 +30,7 @@ mod mounts;
 pub mod nested;
 mod nfs;
 mod ownership;
+mod pending_group;
 mod program;
 mod projected;
 pub mod reclaim;
@@ -272,6 +273,11 @@ async fn set_up_one(
                 .await
         }
         None => Err(unsupported(volume)),
+    };
+
+    let result = match result {
+        Ok(()) => pending_group::apply(context, pod, &volume.name).await,
+        failed => failed,
     };
 
     result.map_err(|error| MountFailure {

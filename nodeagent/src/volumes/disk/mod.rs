@@ -21,7 +21,7 @@ pub(super) use self::device::judge_check;
 use self::iscsi::IscsiTarget;
 use super::error::DiskError;
 use super::{
-    VolumeError, VolumePlugin, VolumeSetupRequest, empty_dir, layout, mounts, ownership, volumes_dir,
+    VolumeError, VolumePlugin, VolumeSetupRequest, empty_dir, layout, mounts, pending_group, volumes_dir,
 };
 use crate::context::AgentContext;
 use crate::model::spec;
@@ -167,25 +167,22 @@ pub(super) async fn mount_device(
     options.extend(is_read_only.then_some("ro"));
     empty_dir::directory(path)?;
 
+    let mut flags = options.iter().flat_map(|option| option.split(','));
+    let is_writable = flags.all(|flag| flag != "ro");
+
+    if is_writable {
+        pending_group::note(&request)?;
+    }
+
     // Two pods must not both find the disk empty.
     let guard = request.context.shared.locks.lock(&device.to_string_lossy()).await;
     device::mount(&guard, device, file_system(source), &options, path).await?;
 
-    if is_read_only
-        || options
-            .iter()
-            .flat_map(|option| option.split(','))
-            .any(|option| option == "ro")
-    {
-        return mounts::restrict(path, &["ro"]);
+    if is_writable {
+        return Ok(());
     }
 
-    // A volume that stays mounted counts as set up.
-    let changed = ownership::give_to_pod(&request.context.shared.recorder, path, request.pod).await;
-
-    changed
-        .inspect_err(|_| drop(mounts::detach(path)))
-        .map_err(VolumeError::io("change the group of", path))
+    mounts::restrict(path, &["ro"])
 }
 
 /// Enlarges the mounted file system of a device.
