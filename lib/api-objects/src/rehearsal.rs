@@ -11,6 +11,8 @@ use crate::tree::{bool_at, list_at, list_at_mut, remove, set, str_at};
 
 /// The setting that marks a cluster as a copy. Its value names the original.
 pub const SETTING: &str = "copy-of";
+/// The annotation of the namespace kube-system with the uid that it has in the original. It outlasts the setting.
+pub const COPIED_FROM: &str = "kontiki.local/copied-from";
 /// The annotation that exempts an object, or all objects of a namespace, from these rules. Its value is `true`.
 pub const ALLOW: &str = "kontiki.local/allow-in-copy";
 
@@ -84,6 +86,11 @@ fn refusal_of_pod(pod: &Value) -> Option<String> {
 
     if bool_at(pod, "spec.hostNetwork") == Some(true) {
         return Some("uses the network of its host".to_owned());
+    }
+
+    // Agents for maintenance enter the network of the host through its processes.
+    if bool_at(pod, "spec.hostPID") == Some(true) {
+        return Some("shares the processes of its host".to_owned());
     }
 
     let mut fields = list_at(pod, "spec.volumes")

@@ -8,6 +8,7 @@
 //! |---|---|
 //! | `repository`, `password`, `tags` | the files of the repositories, the Secret that opens them, and what a snapshot says about itself |
 //! | `size` | the room that a restore needs |
+//! | `share`, `original` | the room that a namespace gets in a destination, and the destination that a former copy must not use |
 //! | `cache` | the files of a bucket that each backup reads |
 //! | `volume_commands`, `progress`, `status` | back up or restore once, and record the progress and the result in the volume |
 //! | `coverage`, `plan`, `queue`, `schedule` | decide which volumes are backed up, when and by which server, and do so |
@@ -21,6 +22,7 @@ mod completeness;
 mod coverage;
 mod metrics;
 mod omissions;
+mod original;
 mod password;
 mod plan;
 mod progress;
@@ -29,6 +31,7 @@ mod repository;
 mod retention;
 mod routine;
 mod schedule;
+mod share;
 mod size;
 mod status;
 mod tags;

@@ -35,6 +35,8 @@ pub(super) const SNAPSHOTS: &str = "snapshots";
 pub(super) const DELETED: &str = "deleted";
 /// The folder of a repository with an empty note for each file that a verification has found damaged, under the path of that file.
 pub(super) const DAMAGED: &str = "damaged";
+/// The folder of a repository with an empty note for the namespace whose share it takes.
+pub(super) const NAMESPACE: &str = "namespace";
 /// A file that is unfinished after this time belongs to a process that was killed.
 const WRITE_MAX: SignedDuration = SignedDuration::from_hours(1);
 
@@ -236,7 +238,9 @@ impl VolumeRepository {
     /// Removes all files. After an interruption, the password still opens the rest, and no backup lacks its data.
     pub(super) async fn remove(&self) -> Result<(), Failure> {
         self.with_tree(|tree| {
-            for folder in [SNAPSHOTS, "index", "data", "locks", DAMAGED, UNFINISHED, "keys"] {
+            for folder in [
+                SNAPSHOTS, "index", "data", "locks", DAMAGED, UNFINISHED, NAMESPACE, "keys",
+            ] {
                 tree.list(folder)?
                     .iter()
                     .try_for_each(|file| tree.remove(&file.path))?;

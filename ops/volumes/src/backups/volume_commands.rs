@@ -25,8 +25,9 @@ use volume_data::volume_commands::{
 use super::password::RepositoryPassword;
 use super::progress::deletion;
 use super::repository::{self, VolumeBackupDestination, VolumeRepository};
+use super::share::NamespaceShare;
 use super::tags::tags;
-use super::{cache, coverage, plan, status};
+use super::{cache, coverage, original, plan, status};
 use crate::context::VolumeOpsContext;
 use crate::inventory::{self, BuiltInVolume, DecryptingView, VolumeNode};
 use crate::nodes;
@@ -127,6 +128,7 @@ fn back_up_exactly<'a>(
 
         let node = node_of(&context.current().await?, first, group)?;
         context.check_destination(destination).await?;
+        original::check_destination(context.state(), destination).await?;
         let folder = VolumeBackupDestination::new(destination);
 
         let repositories: Vec<VolumeRepository> = group
@@ -135,6 +137,12 @@ fn back_up_exactly<'a>(
             .collect::<Result<_, _>>()?;
 
         let password = establish_password(context, &repositories).await?;
+
+        let capacity = group
+            .iter()
+            .map(BuiltInVolume::bytes)
+            .fold(0, u64::saturating_add);
+        let share = NamespaceShare::measure(destination, &first.namespace, &repositories, capacity).await?;
 
         let source = |volume: &BuiltInVolume| BackupSource {
             place: volume.place.clone(),
@@ -153,7 +161,7 @@ fn back_up_exactly<'a>(
         let command = VolumeCommand::Backup(group.iter().map(source).collect());
 
         let mut outcome = tokio::select! {
-            outcome = append(context, (&node, command), &repositories, &password, progress) => outcome?,
+            outcome = append(context, (&node, command), (&repositories, share), &password, progress) => outcome?,
             failure = deletion(context, group) => return Err(failure),
         };
 
@@ -328,7 +336,7 @@ async fn establish_password(
 async fn append(
     context: &VolumeOpsContext,
     command: (&str, VolumeCommand),
-    repositories: &[VolumeRepository],
+    (repositories, share): (&[VolumeRepository], Option<Arc<NamespaceShare>>),
     password: &RepositoryPassword,
     progress: OnProgress<'_>,
 ) -> Result<VolumeCommandOutcome, Failure> {
@@ -348,7 +356,13 @@ async fn append(
         None => repository.storage(),
     };
 
-    let storages: Vec<Arc<dyn RepositoryStorage>> = repositories.iter().zip(&caches).map(storage).collect();
+    let mut storages: Vec<Arc<dyn RepositoryStorage>> =
+        repositories.iter().zip(&caches).map(storage).collect();
+
+    if let Some(share) = share {
+        storages = storages.into_iter().map(|files| share.limit(files)).collect();
+    }
+
     let mut outcome = serve(context, command, (&storages, RepositoryAccess::Append), progress).await?;
     outcome.warnings.append(&mut warnings);
 
