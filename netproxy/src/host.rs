@@ -3,9 +3,11 @@
 //! `requirements` loads kernel modules and checks the kernel. Three modules open the host's firewall for pods and for the hosts
 //! of the cluster, which `members` watches: `firewall` for iptables, `ruleset` for nftables, and `firewalld`. `managers` keeps
 //! network managers away from the node's devices, and `bridge` repairs the bridge of the pods. `verdict` decides whether a fault
-//! makes the node NotReady. `hint` tells programs in pods which backend of iptables to use.
+//! makes the node NotReady. `hint` tells programs in pods which backend of iptables to use. `confinement` blocks the outside
+//! connections of a copy of a cluster.
 
 mod bridge;
+pub(crate) mod confinement;
 mod fault;
 mod files;
 mod firewall;
@@ -28,6 +30,7 @@ use futures::future::{BoxFuture, OptionFuture};
 use crate::kernel::settings;
 use crate::model::IpRange;
 pub use bridge::PodBridge;
+pub use confinement::{CopyConfinement, confining_rules};
 pub use fault::HostFault;
 use firewall::{FilterPolicy, IptablesFirewall};
 use firewalld::Firewalld;

@@ -18,4 +18,4 @@ pub use nft::Nft;
 pub(crate) use nft::{feed, tool};
 pub use settings::tune_connection_tracking;
 pub use tables::NftTables;
-pub(crate) use tables::{TableMonitor, generation_with};
+pub(crate) use tables::{TableMonitor, generation_with, has_rules};

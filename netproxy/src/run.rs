@@ -118,6 +118,7 @@ pub fn run(
         let resolver = Arc::new(
             DnsResolver::new(empty_zone(&options), upstreams)
                 .only_for(clients)
+                .confined_by(options.upstreams.confinement.clone())
                 .counted_in(options.metrics.dns()),
         );
 

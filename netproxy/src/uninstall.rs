@@ -31,6 +31,7 @@ pub async fn uninstall() -> io::Result<()> {
             MASQUERADE_TABLE,
             crate::policy::TABLE,
             crate::balancer::TABLE,
+            crate::host::confinement::TABLE,
         ];
 
         names

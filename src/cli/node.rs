@@ -147,6 +147,7 @@ impl NodeFlags {
             pass_proxy: kontiki_host::install::proxy::pass_to_runtime,
             addressing: self.addresses.addressing(),
             proxy: self.proxy.settings(),
+            allows_egress: false,
             max_pods: self.max_pods,
             kubelet,
             reserved: ReservedResources {

@@ -38,7 +38,7 @@ const NODE_WAIT: SignedDuration = SignedDuration::from_mins(2);
 const PODS_DIR: &str = "/var/lib/kubelet/pods";
 /// The last warning of a restored cluster, and of a copy.
 const SAME_CLUSTER: &str = "namespaces/kube-system identifies the original: this cluster has its credentials, connects to its nodes, and runs its pods with their passwords; if the original still runs, restore with --copy";
-const OPEN_NETWORK: &str = "pods/* have the passwords of the original, and can connect to everything that their hosts reach; block that in a firewall before you start the server, or use `kontiki local create --from`";
+const CLOSED_NETWORK: &str = "pods/* have the passwords of the original, so they reach nothing outside the copy; to allow addresses: kontiki config set copy-egress=RANGES";
 
 #[derive(Debug, Args)]
 #[command(group(ArgGroup::new("what").required(true).multiple(true).args(["object", "namespace", "cluster"])))]
@@ -373,7 +373,7 @@ impl RestoreArgs {
         let volumes = rehearsal.copy.volumes;
 
         let mut warnings = rehearsal.copy.changes.clone();
-        warnings.push(OPEN_NETWORK.to_owned());
+        warnings.push(CLOSED_NETWORK.to_owned());
 
         // The report comes first, because writing consumes the rehearsal.
         let report = json!({

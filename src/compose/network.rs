@@ -165,6 +165,27 @@ pub(super) fn foreign_gate(pods: netproxy::ForeignPods) -> nodeagent::NetworkGat
     }))
 }
 
+/// The gate at which pods wait until the node knows what they may reach, and then at `next`.
+pub(super) fn confined_gate(
+    confinement: netproxy::host::CopyConfinement,
+    next: Option<nodeagent::NetworkGate>,
+) -> nodeagent::NetworkGate {
+    nodeagent::NetworkGate(Arc::new(move |pod, uid, addresses| {
+        let confinement = confinement.clone();
+        let next = next.clone();
+
+        async move {
+            confinement.admit(&addresses).await?;
+
+            match next {
+                Some(next) => next.0(pod, uid, addresses).await,
+                None => Ok(()),
+            }
+        }
+        .boxed()
+    }))
+}
+
 /// Checks that a host of a cluster with IPv6 has an address of the primary family. `fix` names the flags that set it.
 pub(super) fn check_family(address: IpAddr, cluster: &ClusterSettings, fix: &str) -> Result<(), Failure> {
     let families = cluster.cluster_cidr.families();

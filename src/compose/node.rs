@@ -11,7 +11,7 @@ use access::pki::ServerCertificates;
 use access::{UserInfo, users};
 use apiserver::ApiServer;
 use command::failure::{Failure, FailureCode, FailureContext};
-use controller_runtime::panics::restarting;
+use controller_runtime::panics::{restarting, retrying};
 use controller_runtime::{ResourceType, TypedWatcher, WatchSource, WatcherEvent};
 use futures::FutureExt as _;
 use k8s::k8s_openapi::api::core::v1 as core;
@@ -21,6 +21,7 @@ use kontiki_cluster::config::features::{EnabledComponents, OptionalComponent};
 use kontiki_cluster::node::{AGENT_PORT, DNS_PORT, is_ready, unready_message};
 use kontiki_cluster::renewal::{NodeServingCertificate, server_tls};
 use kontiki_cluster::skew::VERSION;
+use netproxy::host::CopyConfinement;
 use netproxy::model::{HostReservations, IpRange};
 use tasks::TaskSet;
 use tokio::sync::{mpsc, watch};
@@ -76,6 +77,8 @@ pub struct NodeProfile {
     pub addressing: NodeAddressing,
     /// Settings with the names of kube-proxy's flags.
     pub proxy: netproxy::ServiceProxySettings,
+    /// Whether pods reach everything even if the cluster is a copy.
+    pub allows_egress: bool,
 }
 
 impl Default for NodeProfile {
@@ -90,6 +93,7 @@ impl Default for NodeProfile {
             pass_proxy: |_, _| (),
             addressing: NodeAddressing::default(),
             proxy: netproxy::ServiceProxySettings::default(),
+            allows_egress: false,
         }
     }
 }
@@ -269,10 +273,15 @@ pub(super) fn spawn(
         .is_none()
         .then(|| netproxy::ForeignPods::outside(&pod_cidrs));
 
+    let ranges = pod_cidrs.iter().filter_map(|text| IpRange::parse(text));
+    let confinement = CopyConfinement::new(ranges.collect());
+
     if !clients.is_separate {
         let own = (addresses.as_slice(), &openings);
         let policies = spawn_features(tasks, &clients, (&node, cluster, metrics), own, stop);
-        options.network_gate = policies.or(foreign_pods.clone().map(network::foreign_gate));
+        let gate = policies.or(foreign_pods.clone().map(network::foreign_gate));
+        options.network_gate = Some(network::confined_gate(confinement.clone(), gate));
+        spawn_confinement(tasks, &clients, confinement.clone(), &node.profile, stop);
     }
 
     let verdict = host::spawn(tasks, &clients, (&node, cluster), &mut options, stop);
@@ -325,6 +334,7 @@ pub(super) fn spawn(
         upstreams: netproxy::dns::DnsUpstreams {
             file: resolv_conf,
             fixed: node.name_servers,
+            confinement,
         },
         metrics: metrics.proxy.clone(),
         verdict,
@@ -332,6 +342,21 @@ pub(super) fn spawn(
 
     tasks.spawn(run_proxy(clients.proxy, options, stop.clone(), failed));
     Ok(shutdown)
+}
+
+fn spawn_confinement(
+    tasks: &mut TaskSet,
+    clients: &NodeClients,
+    confinement: CopyConfinement,
+    profile: &NodeProfile,
+    stop: &CancellationToken,
+) {
+    let agent = controller_runtime::Client::new(clients.agent.clone());
+    let proxy = controller_runtime::Client::new(clients.proxy.clone());
+    let is_waived = profile.allows_egress;
+    let keep = move || confinement.clone().keep(agent.clone(), proxy.clone(), is_waived);
+
+    tasks.spawn_until(stop, retrying("copy-confinement", keep));
 }
 
 fn spawn_agent(

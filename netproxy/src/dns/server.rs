@@ -25,6 +25,7 @@ use super::silence::NameserverHealth;
 use super::zone::DnsZone;
 use crate::dns_fallback::ResolverNodes;
 use crate::held_sockets;
+use crate::host::CopyConfinement;
 use crate::shares::{CapacityPool, FairSemaphore};
 
 /// Maximum number of queries that wait for other resolvers, as in kubeadm's CoreDNS configuration. Each holds at most a packet
@@ -54,6 +55,7 @@ pub struct DnsResolver {
     answering: FairSemaphore,
     counts: Arc<DnsMetrics>,
     clients: AllowedClients,
+    confinement: CopyConfinement,
     pub(crate) nodes: ResolverNodes,
     /// Cancelled when the zone has been complete for the first time.
     pub(crate) zone_loaded: CancellationToken,
@@ -122,6 +124,7 @@ impl DnsResolver {
             answering: FairSemaphore::new(1, 1),
             counts: Arc::default(),
             clients: AllowedClients::All,
+            confinement: CopyConfinement::default(),
             nodes: ResolverNodes::default(),
             zone_loaded: CancellationToken::new(),
             routes_loaded: CancellationToken::new(),
@@ -130,6 +133,10 @@ impl DnsResolver {
 
     pub(crate) fn counted_in(self, counts: Arc<DnsMetrics>) -> Self {
         Self { counts, ..self }
+    }
+
+    pub(crate) fn confined_by(self, confinement: CopyConfinement) -> Self {
+        Self { confinement, ..self }
     }
 
     /// Sets the resolvers of domains, which precede the upstreams.
@@ -331,7 +338,8 @@ impl DnsResolver {
     ) -> Option<Vec<u8>> {
         let name = &query.queries.first()?.name;
 
-        if self.loops.catch_probe(name) {
+        // After a failure, some clients would not try the next domain of their search path.
+        if self.loops.catch_probe(name) || !self.confinement.may_forward_queries() {
             let denial = message::failure(query, ResponseCode::NXDomain);
             return bytes(message::encoded(denial, query, datagram));
         }

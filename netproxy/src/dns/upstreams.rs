@@ -12,6 +12,7 @@ use values::resolv_conf::{self, Nameserver, ResolvConf};
 
 use super::server::DnsResolver;
 use super::silence;
+use crate::host::CopyConfinement;
 use crate::problems::{self, NetworkProblem};
 
 const READ_EVERY: Duration = Duration::from_secs(3);
@@ -27,6 +28,8 @@ pub struct DnsUpstreams {
     pub file: Option<PathBuf>,
     /// Nameservers that no file names.
     pub fixed: Vec<SocketAddr>,
+    /// The copy of a cluster asks none of them.
+    pub confinement: CopyConfinement,
 }
 
 /// The addresses at which a query may come back to this resolver.
@@ -199,6 +202,7 @@ mod tests {
         let upstreams = DnsUpstreams {
             file: Some(link.clone()),
             fixed: vec![([192, 0, 2, 99], PORT).into()],
+            ..DnsUpstreams::default()
         };
 
         let resolver = DnsResolver::new(DnsZone::new("cluster.local"), Vec::new());

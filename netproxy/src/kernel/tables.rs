@@ -146,18 +146,23 @@ impl TableMonitor {
         let mut is_lost = found.is_err_and(|error| error.kind() == io::ErrorKind::NotFound);
 
         for (family, had_rules) in [IpFamily::V4, IpFamily::V6].into_iter().zip(&mut self.had_rules) {
-            let request = NetlinkRequest {
-                kind: GET_RULE,
-                flags: 0,
-                body: in_table(family, self.table).0,
-            };
-
-            let has_rules = Netlink::open(NETLINK_NETFILTER)?.has_any(&request)?;
+            let has_rules = has_rules(family, self.table)?;
             is_lost |= std::mem::replace(had_rules, has_rules) && !has_rules;
         }
 
         Ok(is_lost)
     }
+}
+
+/// Whether a table exists and has a rule.
+pub(crate) fn has_rules(family: IpFamily, table: &'static str) -> io::Result<bool> {
+    let request = NetlinkRequest {
+        kind: GET_RULE,
+        flags: 0,
+        body: in_table(family, table).0,
+    };
+
+    Netlink::open(NETLINK_NETFILTER)?.has_any(&request)
 }
 
 /// A number that changes with every change of any table; `None` if this table, or nftables, does not exist. `family` is a

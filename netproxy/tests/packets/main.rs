@@ -5,6 +5,7 @@
 //! packets. The tests need root, `ip`, `nft` and `conntrack`; without them, they print a message and pass.
 
 mod cases;
+mod copies;
 mod cost;
 mod fallback;
 mod net;
@@ -163,6 +164,7 @@ fn run_all<'a, P: proxiers::TestedProxier>(
     mut proxied: ProxierFixture<'a, P>,
 ) -> ProxierFixture<'a, P> {
     let mut wrong = cases::run(net, &mut proxied);
+    wrong.extend(copies::run(net, &mut proxied));
     wrong.extend(policies::run(net, &mut proxied));
     wrong.extend(scenarios::run(net, &mut proxied));
     assert!(wrong.is_empty(), "\n{}", wrong.join("\n"));

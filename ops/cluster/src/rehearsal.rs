@@ -127,6 +127,7 @@ impl ClusterCopy {
         })?;
 
         set(&mut namespace, "metadata.uid", after.as_str());
+        namespace["metadata"]["annotations"][api_objects::rehearsal::COPIED_FROM] = before.as_str().into();
         edits.insert(Key::new("namespaces", "", "kube-system"), Some(namespace));
         let mark = format!("{before} at {:.0}", original.time);
 
@@ -306,6 +307,8 @@ fn marked_settings(original: OriginalCluster<'_>, mark: String) -> Value {
         remove(&mut settings["data"], name);
     }
 
+    // The original may have been a copy itself.
+    remove(&mut settings["data"], "copy-egress");
     settings["data"][api_objects::rehearsal::SETTING] = mark.into();
     settings
 }

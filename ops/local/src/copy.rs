@@ -1,8 +1,7 @@
-//! What a local cluster needs as the copy of another one: the address ranges of the original, a directory for volumes that is
-//! not the machine's, and a rule that keeps its pods from connecting to anything outside.
+//! What a local cluster needs as the copy of another one: the address ranges of the original, and a directory for volumes that
+//! is not the machine's.
 
 use command::failure::{Failure, FailureCode, FailureContext};
-use command::shell::run_for;
 use kontiki_cluster::config::cluster::ClusterSettings;
 use netproxy::model::{IpFamily, IpRange};
 
@@ -11,8 +10,6 @@ use crate::settings::{ClusterIpFamily, HostMount, LocalSettings};
 
 /// The networks of the hosts.
 const HOSTS: [&str; 2] = ["172.30.0.0/24", "fd00:172:30::/64"];
-/// The table in the network namespace of each host.
-const TABLE: &str = "kontiki-copy";
 
 /// Adds the ranges of the original to the settings of a new cluster. Each cluster has its own network namespaces, so another
 /// one on this machine may have the same ranges.
@@ -61,25 +58,4 @@ pub(crate) fn volumes(host: &HostLayout) -> Result<HostMount, Failure> {
         source,
         target: "/var/lib/kontiki/volumes".into(),
     })
-}
-
-/// Refuses what a host would forward to the way out, or allows it again. The host's own connections, such as those that pull
-/// images, are not forwarded. Only IPv4 has a way out.
-pub(crate) fn filter_egress(host: &HostLayout, gateway: &str, is_allowed: bool) -> Result<(), Failure> {
-    let mut script = format!("add table ip {TABLE}; delete table ip {TABLE}");
-
-    if !is_allowed {
-        script += &format!(
-            "; add table ip {TABLE}; add chain ip {TABLE} forward {{ type filter hook forward priority 0; }}; \
-             add rule ip {TABLE} forward rt ip nexthop {gateway} ip daddr != {gateway} reject with icmp type admin-prohibited"
-        );
-    }
-
-    let namespace = format!("--net={}", host.namespace_file().display());
-
-    run_for(
-        "cannot set the rule for the traffic of pods",
-        &["nsenter", &namespace, "nft", &script],
-    )
-    .map(drop)
 }

@@ -93,10 +93,6 @@ fn ensure_network(host: &HostLayout, settings: &LocalSettings) -> Result<(), Fai
         add_ipv6(host, settings)?;
     }
 
-    if settings.copy.is_some() {
-        copy::filter_egress(host, SWITCH_GATEWAY, settings.allow_egress)?;
-    }
-
     Ok(())
 }
 

@@ -393,6 +393,7 @@ fn node(
         profile: compose::NodeProfile {
             kubelet,
             images: sources::files(host),
+            allows_egress: settings.allow_egress,
             ..compose::NodeProfile::default()
         },
         runtime_endpoint: host.runtime_socket(),

@@ -59,6 +59,11 @@ nsenter "--net=/run/netns/$switch" busybox httpd -f -p 192.0.2.1:80 -h "$FOLDER"
 echo outside >index.html
 shows 'outside' nsenter "--net=/run/netns/$switch-server-0" curl -s --noproxy '*' -m 2 192.0.2.1
 shows '*No route to host*' of_copy exec shop -- timeout 2 wget -qO- 192.0.2.1
+shows '*NXDOMAIN*' of_copy exec shop -- nslookup example.com.
+"$KONTIKI" config set --local "$copy" copy-egress=192.0.2.0/24 >/dev/null
+shows 'outside' of_copy exec shop -- timeout 2 wget -qO- 192.0.2.1
+"$KONTIKI" config unset --local "$copy" copy-egress >/dev/null
+shows '*No route to host*' of_copy exec shop -- timeout 2 wget -qO- 192.0.2.1
 shows '*is a copy*network of its host*' of_copy run bypass --image busybox:1.36 --overrides '{"spec": {"hostNetwork": true}}'
 "$KONTIKI" local stop -q "$copy"
 "$KONTIKI" local start -q "$copy" --allow-egress >/dev/null
@@ -81,5 +86,10 @@ shows "!($(field pvc/data .spec.volumeName))" of_copy get pvc data -o 'jsonpath=
 secrets=$(python3 -c 'import json; keys = json.load(open("keys")); print(keys["volumePassword"], keys["encryption.key"].split()[1], sep="\n")')
 PATIENCE=0 shows '' grep -rlsF -D skip "$secrets" "${FOLDER%/*}/$copy"/server-0/{server,kontiki.log}
 PATIENCE=0 shows '*recorded about itself*' ends 7 from_original -n kube-system configmap/kontiki-settings
+
+# A former copy stays out of the repositories of its original, whose volumes have the same names.
+"$KONTIKI" config set --local "$copy" copy-of= >/dev/null
+cp -a "$backups" "$backups-2"
+PATIENCE=0 shows '*from which this one was copied*' "$KONTIKI" backup create "$backups-2" --volumes --local "$copy"
 test "$(kubectl exec shop -- cat /data/orders | xargs)" = 'rope sail'
 test "$(contents)" = "$before"

@@ -25,10 +25,11 @@ use schema::Tree;
 pub const NAME: &str = "kontiki-settings";
 
 /// Each setting with its default.
-pub const DEFAULTS: [(&str, &str); 32] = [
+pub const DEFAULTS: [(&str, &str); 33] = [
     ("acme", ""),
     ("api-audiences", ""),
     ("bind-node-names", "false"),
+    ("copy-egress", ""),
     ("copy-of", ""),
     directories::SETTING,
     (ECDSA_SETTING, "false"),
@@ -161,6 +162,8 @@ impl LiveSettings {
             "bind-node-names" => {
                 self.binds_node_names = value.parse().map_err(|_| "must be true or false")?
             }
+            // The nodes read it.
+            "copy-egress" => check_ranges(value)?,
             "copy-of" => value.clone_into(&mut self.copy_of),
             // The node agents read it.
             "deleted-volumes-age" => {

@@ -12,9 +12,13 @@ use raft_store::Key;
 use super::{CopyVolumeMode, OriginalCluster};
 
 /// The settings that name other servers, with what the servers do if they are set.
-pub(super) const OUTWARD_SETTINGS: [(&str, &str); 3] = [
+pub(super) const OUTWARD_SETTINGS: [(&str, &str); 4] = [
     ("acme", "order certificates for Ingresses"),
     ("heartbeat-url", "send the heartbeat of the original"),
+    (
+        "ingress-external-names",
+        "pass requests for Ingresses to outside names",
+    ),
     ("notify-url", "send notifications"),
 ];
 
@@ -219,7 +223,7 @@ impl<'a> CopyPlan<'a> {
         match (&*key.namespace, &*key.name) {
             ("kube-system", apiserver::SETTINGS_NAME) => {
                 for (name, effect) in OUTWARD_SETTINGS {
-                    if !str_at(&object["data"], name).trim().is_empty() {
+                    if !matches!(str_at(&object["data"], name).trim(), "" | "false") {
                         self.change(key, &format!("lacks the setting {name}"));
                         self.effect(key, &format!("has the setting {name}: the servers {effect}"));
                     }
