@@ -113,8 +113,10 @@ impl ConfigGetArgs {
                     .to_vec()
             });
 
-            self.output
-                .print(&json!(settings), &table(&["SETTING", "VALUE", "ORIGIN"], rows))
+            self.output.print(
+                &json!(settings.as_slice()),
+                &table(&["SETTING", "VALUE", "ORIGIN"], rows),
+            )
         })
     }
 }

@@ -90,6 +90,6 @@ PATIENCE=0 shows '*recorded about itself*' ends 7 from_original -n kube-system c
 # A former copy stays out of the repositories of its original, whose volumes have the same names.
 "$KONTIKI" config set --local "$copy" copy-of= >/dev/null
 cp -a "$backups" "$backups-2"
-PATIENCE=0 shows '*from which this one was copied*' "$KONTIKI" backup create "$backups-2" --volumes --local "$copy"
+PATIENCE=0 shows '*from which this one was copied*' "$KONTIKI" backup create "$backups-2" --local "$copy"
 test "$(kubectl exec shop -- cat /data/orders | xargs)" = 'rope sail'
 test "$(contents)" = "$before"
