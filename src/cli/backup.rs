@@ -5,7 +5,8 @@ mod reading;
 mod writing;
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
@@ -19,9 +20,11 @@ use kontiki_backup::boot::boot;
 use kontiki_backup::destination::{verify_latest_objects, verify_objects};
 use kontiki_backup::folder;
 use kontiki_backup::history;
+use kontiki_backup::keys::BackupKeyring;
 use kontiki_backup::moment::RestoreTarget;
 use kontiki_backup::request::{BackupReport, BackupRequest};
 use kontiki_backup::schedule::{BackupSchedule, CONFIG_MAP, EVERY_MIN};
+use kontiki_cluster::keys::file::KeyFile;
 
 use super::keys::ExportedKeys;
 use super::member::{ConnectionFlags, OutputFormat};
@@ -100,19 +103,14 @@ enum BackupVerb {
     Verify {
         #[command(flatten)]
         backup: BackupLocationArgs,
-        /// Also start an API server from it, in a temporary directory, and list every kind.
+        /// Also start an API server from it, in memory, and list every kind.
         #[arg(long)]
         boot: bool,
-        /// Also decrypt all Secrets with the keys in this file, and take the password of the volumes from it.
-        #[arg(long, value_name = "FILE")]
-        keys: Option<PathBuf>,
         /// Do not read the data of volumes and images.
         #[arg(long)]
         no_volumes: bool,
-        #[command(flatten)]
-        connection: ConnectionFlags,
     },
-    /// Write the keys that the restore of a lost cluster needs. Keep them apart from the backups.
+    /// Write the keys that open all backups, also later ones. Keep them apart from the backups.
     ExportKeys {
         /// File to write.
         file: PathBuf,
@@ -128,6 +126,11 @@ struct BackupLocationArgs {
     dir: PathBuf,
     /// Name of the backup; the newest one if not given.
     name: Option<String>,
+    /// The file from `kontiki backup export-keys`; by default, the keys of the server on this host.
+    #[arg(long, value_name = "FILE")]
+    keys: Option<PathBuf>,
+    #[command(flatten)]
+    connection: ConnectionFlags,
 }
 
 /// The values that `backup schedule` was given.
@@ -232,18 +235,14 @@ impl BackupCommandArgs {
             BackupVerb::Verify {
                 backup,
                 boot,
-                keys,
                 no_volumes,
-                connection,
-            } => backup.verify(
-                boot,
-                keys.as_deref(),
-                (!no_volumes).then_some((&connection, progress)),
-            )?,
+            } => backup.verify(boot, (!no_volumes).then_some(progress))?,
             BackupVerb::ExportKeys { file, connection } => {
                 ExportedKeys::export(&connection.server_dir()?.join("server"), &file, || {
                     writing::password(&connection)
                 })?;
+
+                writing::record_export(&connection, &file);
 
                 (
                     json!({"file": file.display().to_string()}),
@@ -386,9 +385,37 @@ impl BackupLocationArgs {
         })
     }
 
+    fn exported_keys(&self) -> Result<Option<ExportedKeys>, Failure> {
+        self.keys.as_deref().map(ExportedKeys::read).transpose()
+    }
+
+    /// The given keys, or else those of the server on this host. A backup of format 1 can do without.
+    fn keys_for(
+        &self,
+        backup: &folder::Backup,
+        exported: Option<&ExportedKeys>,
+    ) -> Result<Option<Arc<BackupKeyring>>, Failure> {
+        if let Some(exported) = exported {
+            return exported.for_backups().map(Some);
+        }
+
+        let of_server = self
+            .connection
+            .server_dir()
+            .and_then(|dir| KeyFile::read(&dir.join("server")));
+
+        match of_server.map(|file| BackupKeyring::new(&file.keyring)) {
+            Ok(keys) if backup.may_open_with(&keys) => Ok(Some(Arc::new(keys))),
+            _ if backup.key.is_none() => Ok(None),
+            Ok(_) => Err(backup.needs_keys().why("the server on this host lacks its key")),
+            Err(failure) => Err(backup.needs_keys().why(failure.summary())),
+        }
+    }
+
     fn inspect(&self) -> CommandOutput {
         let backup = self.find()?;
-        let loaded = backup.load(RestoreTarget::Latest)?;
+        let keys = self.keys_for(&backup, self.exported_keys()?.as_ref())?;
+        let loaded = backup.load(RestoreTarget::Latest, keys.as_deref())?;
         let view = loaded.state.view();
 
         let counts: BTreeMap<&str, usize> = view
@@ -413,19 +440,45 @@ impl BackupLocationArgs {
         ))
     }
 
+    /// What can be checked without the keys. It does not count as a verification.
+    fn compare_checksums(&self, backup: &folder::Backup, reads_volumes: bool) -> CommandOutput {
+        let revision = backup.compare_checksums()?.revision;
+        let mut json = json!(backup);
+        json["isDecrypted"] = false.into();
+
+        let mut text = format!(
+            "backup {} has right checksums up to revision {revision}, and is not verified; to decrypt it, pass --keys",
+            backup.name
+        );
+
+        if reads_volumes {
+            let data = reading::VolumeRepositories {
+                dir: &self.dir,
+                keys: None,
+                connection: &self.connection,
+            };
+
+            let (volumes, lines) = run(data.compare_checksums())?;
+            json["volumes"] = volumes;
+            text += &lines;
+        }
+
+        Ok((json, text))
+    }
+
     /// With `volumes`, it also reads their data.
-    fn verify(
-        &self,
-        boots: bool,
-        keys: Option<&Path>,
-        volumes: Option<(&ConnectionFlags, &ProgressReporter)>,
-    ) -> CommandOutput {
+    fn verify(&self, boots: bool, volumes: Option<&ProgressReporter>) -> CommandOutput {
         let mut backup = self.find()?;
-        let keys = keys.map(ExportedKeys::read).transpose()?;
+        let keys = self.exported_keys()?;
+
+        let backup_keys = match self.keys_for(&backup, keys.as_ref()) {
+            Err(_) if keys.is_none() && !boots => return self.compare_checksums(&backup, volumes.is_some()),
+            found => found?,
+        };
 
         let loaded = match self.name {
-            Some(_) => verify_objects(&self.dir, &backup),
-            None => verify_latest_objects(&self.dir, &backup),
+            Some(_) => verify_objects(&self.dir, &backup, backup_keys.as_deref()),
+            None => verify_latest_objects(&self.dir, &backup, backup_keys.as_deref()),
         };
 
         let checked = loaded.and_then(|loaded| {
@@ -433,23 +486,21 @@ impl BackupLocationArgs {
                 .map(|keys| keys.check(loaded.state.view()))
                 .transpose()?;
 
-            let booting = || {
-                run(boot(
-                    &loaded.state,
-                    keys.as_ref().map(ExportedKeys::keyring).transpose()?,
-                ))
-            };
+            // A backup of format 1 may be that of another cluster than the one on this host.
+            let are_own = keys.is_some() || backup.key.is_some();
+            let keyring = || backup_keys.as_ref().map(|keys| keys.all());
 
+            let booting = || run(boot(&loaded.state, keyring().filter(|_| are_own)));
             let census = boots.then(booting).transpose()?;
 
-            let reading = |(connection, progress)| {
+            let reading = |progress| {
                 let data = reading::VolumeRepositories {
                     dir: &self.dir,
                     keys: keys.as_ref(),
-                    connection,
+                    connection: &self.connection,
                 };
 
-                run(data.verify(&backup, loaded.state.view(), progress))
+                run(data.verify(&backup, loaded.state.view(), keyring(), progress))
             };
 
             Ok((
@@ -472,6 +523,10 @@ impl BackupLocationArgs {
         let (revision, census, volumes) = checked?;
         let mut json = json!(backup);
         let mut text = format!("backup {} is whole up to revision {revision}", backup.name);
+
+        if backup.key.is_none() {
+            text += "\nit has the format of 0.5.0 and earlier, which is neither encrypted nor authenticated";
+        }
 
         if let Some(apiserver::ObjectCensus {
             kinds,

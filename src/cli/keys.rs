@@ -1,11 +1,17 @@
-//! The file with the keys and settings of a cluster, which backups do not contain.
+//! The file with the keys and settings of a cluster, which opens its backups.
+//!
+//! A file never gets outdated by a rotation. A backup carries the later encryption keys, and its objects have the later signing keys
+//! and join token, which a restored server takes over.
 
+use std::cell::OnceCell;
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::sync::Arc;
 
 use access::seal::Keyring;
 use command::failure::{Failure, FailureCode, FailureContext, with_causes};
 use command::private_file::write_private;
+use kontiki_backup::keys::{BackupKey, BackupKeyring};
 use kontiki_backup::request::open;
 use kontiki_backup::restore::BackupKeys;
 use kontiki_cluster::config::cluster::{self, ClusterSettings};
@@ -13,9 +19,11 @@ use kontiki_cluster::keys::file::KeyFile;
 use kontiki_volumes::backups::RepositoryPassword;
 use raft_store::View;
 
+const KEY_FILE: &str = kontiki_cluster::keys::file::NAME;
+
 /// The authority of the peers is not among them, so that servers of the old cluster cannot talk to a restored one.
 const FILES: [&str; 6] = [
-    "encryption.key",
+    KEY_FILE,
     "pki/ca.crt",
     "pki/ca.key",
     "pki/service-account.key",
@@ -43,8 +51,13 @@ fn await_token_key(dir: &Path) {
     }
 }
 
-/// The contents of [`FILES`] by name.
-pub(super) struct ExportedKeys(BTreeMap<String, String>);
+/// The file of `kontiki backup export-keys`.
+pub(super) struct ExportedKeys {
+    /// The contents of [`FILES`] by name.
+    files: BTreeMap<String, String>,
+    /// Unlocking may need a KMS provider, so it waits for the first use.
+    unlocked: OnceCell<(KeyFile, Arc<BackupKeyring>)>,
+}
 
 impl ExportedKeys {
     /// Copies the keys from the directory of a server into a file. `password` is called once they are read. An existing file is
@@ -84,8 +97,9 @@ impl ExportedKeys {
         files.extend(password.map(|password| (VOLUME_PASSWORD, password.text().to_owned())));
         let text = format!("{:#}\n", json_tree::json!(files));
 
-        let is_kept = |Self(old): Self| {
-            old.iter()
+        let is_kept = |old: Self| {
+            old.files
+                .iter()
                 .all(|(name, content)| files.get(&**name) == Some(content))
         };
 
@@ -120,36 +134,50 @@ impl ExportedKeys {
             .find(|name| !files.contains_key(**name))
             .map_or(Ok(()), |name| Err(invalid(format!("{name} is missing"))))?;
 
-        Ok(Self(files))
+        Ok(Self {
+            files,
+            unlocked: OnceCell::new(),
+        })
     }
 
     pub(super) fn volume_password(&self) -> Option<RepositoryPassword> {
-        self.0
+        self.files
             .get(VOLUME_PASSWORD)
             .map(|text| RepositoryPassword::new(text))
     }
 
     /// The ranges and the domain of the cluster.
     pub(super) fn cluster(&self) -> Result<ClusterSettings, Failure> {
-        serde_json::from_str(&self.0[cluster::FILE])
+        serde_json::from_str(&self.files[cluster::FILE])
             .step(&format!("cannot use {} of the keys", cluster::FILE))
     }
 
+    /// The encryption keys of the file, and of the backups that were read with it.
     pub(super) fn keyring(&self) -> Result<Keyring, Failure> {
-        Ok(KeyFile::unlock(&self.0[FILES[0]], None)?.keyring)
+        Ok(self.unlocked()?.1.all())
+    }
+
+    pub(super) fn for_backups(&self) -> Result<Arc<BackupKeyring>, Failure> {
+        Ok(self.unlocked()?.1.clone())
+    }
+
+    /// The key that encrypted new backups at the time of the export.
+    pub(super) fn backup_key(&self) -> Result<BackupKey, Failure> {
+        Ok(BackupKey::of(&self.unlocked()?.0.keyring))
     }
 
     /// What a running server needs to read the backups of this cluster.
     pub(super) fn for_server(&self) -> Result<BackupKeys, Failure> {
         Ok(BackupKeys {
             keyring: self.keyring()?.to_text(),
-            authority: self.0["pki/ca.crt"].clone(),
-            volume_password: self.0.get(VOLUME_PASSWORD).cloned(),
+            authority: self.files["pki/ca.crt"].clone(),
+            volume_password: self.files.get(VOLUME_PASSWORD).cloned(),
         })
     }
 
     /// Checks that all objects of a state can be decoded.
     pub(super) fn check(&self, view: &View) -> Result<(), Failure> {
+        self.for_backups()?.collect_from(view);
         let keyring = Some(self.keyring()?);
 
         let Some(entry) = view
@@ -159,16 +187,35 @@ impl ExportedKeys {
             return Ok(());
         };
 
-        Err(Failure::new(FailureCode::Conflict, format!("these keys do not decrypt {}", entry.object.key))
-            .fix("pass the keys of the cluster that the data belongs to, exported after its last `kontiki secrets rotate-key`"))
+        Err(Failure::new(
+            FailureCode::Conflict,
+            format!("these keys do not decrypt {}", entry.object.key),
+        )
+        .fix("pass the newest file of `kontiki backup export-keys` of the cluster that the data belongs to"))
     }
 
     pub(super) fn install(&self, dir: &Path) -> Result<(), Failure> {
-        let rotated = self.0.contains_key(SUCCESSION).then_some(SUCCESSION);
+        let rotated = self.files.contains_key(SUCCESSION).then_some(SUCCESSION);
 
-        rotated
-            .into_iter()
-            .chain(FILES)
-            .try_for_each(|name| write_private(&dir.join(name), &self.0[name]))
+        for name in rotated.into_iter().chain(FILES).filter(|name| *name != KEY_FILE) {
+            write_private(&dir.join(name), &self.files[name])?;
+        }
+
+        let completed = KeyFile {
+            kms: self.unlocked()?.0.kms.clone(),
+            keyring: self.keyring()?,
+        };
+
+        write_private(&dir.join(KEY_FILE), &completed.text()?)
+    }
+
+    fn unlocked(&self) -> Result<&(KeyFile, Arc<BackupKeyring>), Failure> {
+        if let Some(unlocked) = self.unlocked.get() {
+            return Ok(unlocked);
+        }
+
+        let file = KeyFile::unlock(&self.files[KEY_FILE], None)?;
+        let for_backups = Arc::new(BackupKeyring::new(&file.keyring));
+        Ok(self.unlocked.get_or_init(|| (file, for_backups)))
     }
 }

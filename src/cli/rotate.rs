@@ -112,9 +112,7 @@ fn text(
 
     match rotation.phase {
         RotationPhase::Single if matches!(action, RotationAction::Finish | RotationAction::Force) => {
-            lines.push(format!(
-                "only this {noun} is trusted; export it: kontiki backup export-keys FILE"
-            ));
+            lines.push(format!("only this {noun} is trusted"));
         }
         RotationPhase::Single => lines.push("no rotation is in progress".to_owned()),
         RotationPhase::Trusted => {

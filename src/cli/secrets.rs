@@ -24,11 +24,20 @@ enum SecretsVerb {
     Status(ConnectionFlags),
     /// Rotate the encryption key on all servers, and encrypt every encrypted object with the new key. The cluster continues to
     /// work.
-    RotateKey(ConnectionFlags),
+    RotateKey(RotateKeyArgs),
     /// Encrypt or decrypt existing objects as the setting encrypt-resources says, with the current key.
     Reencrypt(ConnectionFlags),
-    /// Remove the old keys that no object, no history and no known backup needs, from all servers.
+    /// Remove the old keys that no object and no history needs, from all servers.
     PruneKeys(PruneKeysArgs),
+}
+
+#[derive(Debug, Args)]
+struct RotateKeyArgs {
+    /// Also replace the key of the backups, after exported keys have leaked. No earlier export opens later backups.
+    #[arg(long)]
+    replace_backup_key: bool,
+    #[command(flatten)]
+    connection: ConnectionFlags,
 }
 
 #[derive(Debug, Args)]
@@ -36,7 +45,7 @@ struct PruneKeysArgs {
     /// Remove the keys. Without this flag, the command only shows what needs each one.
     #[arg(short, long)]
     yes: bool,
-    /// Also remove keys that only backups need. These backups can then be read only with keys that you have exported before.
+    /// Also remove keys that the unencrypted backups of 0.5.0 and earlier may need. Only an earlier export then opens their Secrets.
     #[arg(long)]
     ignore_backups: bool,
     #[command(flatten)]
@@ -47,7 +56,10 @@ impl SecretsArgs {
     pub(super) fn run(self) -> Result<(), Failure> {
         let (request, connection) = match &self.verb {
             SecretsVerb::Status(connection) => (KeyRequest::Status, connection),
-            SecretsVerb::RotateKey(connection) => (KeyRequest::Rotate, connection),
+            SecretsVerb::RotateKey(rotate) if rotate.replace_backup_key => {
+                (KeyRequest::RotateWithBackupKey, &rotate.connection)
+            }
+            SecretsVerb::RotateKey(rotate) => (KeyRequest::Rotate, &rotate.connection),
             SecretsVerb::Reencrypt(connection) => (KeyRequest::Reencrypt, connection),
             SecretsVerb::PruneKeys(prune) => return prune.run(self.output),
         };
@@ -79,9 +91,15 @@ impl SecretsArgs {
             text += &format!("\nwrote {} objects again", report.written);
         }
 
-        if matches!(request, KeyRequest::Rotate) {
-            text += "\nbackups need the new key from now on; export it: kontiki backup export-keys FILE";
-        }
+        text += match request {
+            KeyRequest::Rotate => {
+                "\nexported keys also open the later backups; if they have leaked, add --replace-backup-key"
+            }
+            KeyRequest::RotateWithBackupKey => {
+                "\nbackups need the new key from now on; export it: kontiki backup export-keys FILE"
+            }
+            _ => "",
+        };
 
         self.output.print(&json!(report), &text)
     }
@@ -106,16 +124,19 @@ impl PruneKeysArgs {
 
         if !self.yes && needed.len() < pruned.kept.len() {
             return Err(Failure::new(FailureCode::Conflict, "nothing was removed")
-                .why("backups in other places may need the unused keys")
-                .fix("export the keys for them with `kontiki backup export-keys FILE`, then confirm with --yes"));
+                .why("the removal of a key cannot be undone")
+                .fix("confirm with --yes"));
         }
 
         if needed.is_empty() {
             return Ok(());
         }
 
-        Err(Failure::new(FailureCode::Conflict, format!("these keys are still needed, and stay: {}", needed.join(", ")))
-            .fix("repeat the command when the history and the backups above have expired; see also --ignore-backups"))
+        Err(Failure::new(
+            FailureCode::Conflict,
+            format!("these keys are still needed, and stay: {}", needed.join(", ")),
+        )
+        .fix("repeat the command when what needs them has expired"))
     }
 }
 

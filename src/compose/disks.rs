@@ -1,20 +1,25 @@
 //! Tells the node and the backups which disks are theirs, and how much of a shared one the other needs.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use access::seal::Keyring;
 use api_objects::directories::ROOT;
 use command::disk_identity::GuardedDirectory;
 use kontiki_backup::destination::KnownDirectory;
 use kontiki_backup::free_space::share_disks_with_node;
 use kontiki_backup::schedule::BackupRunner;
+use kontiki_host::role::ServiceRole;
 use nodeagent::VolumeDisk;
 use raft_store::Store;
 
-use super::ServerConfig;
+use super::{AdminPermissions, ServerConfig};
+
+/// The folder of the backups without a schedule. It is in that of the server, where no user has backups of their own.
+const LOCAL_BACKUPS: &str = "backups";
 
 /// The backups of a server.
-pub(super) fn backups(config: &ServerConfig, store: &Store) -> BackupRunner {
+pub(super) fn backups(config: &ServerConfig, store: &Store, keyring: Arc<Keyring>) -> BackupRunner {
     if let Some(node) = &config.node {
         let settings = node.profile.kubelet.clone();
         let pods_dir = node.pods_dir.clone();
@@ -24,7 +29,20 @@ pub(super) fn backups(config: &ServerConfig, store: &Store) -> BackupRunner {
         }));
     }
 
-    BackupRunner::new(store.clone(), KnownDirectory::new(config.data_dir.as_deref()))
+    let known = KnownDirectory::new(config.data_dir.as_deref());
+    BackupRunner::new(store.clone(), known, keyring, local_backups(config))
+}
+
+/// Local clusters and servers for tests write no backups by themselves.
+fn local_backups(config: &ServerConfig) -> Option<PathBuf> {
+    if config.administrator != AdminPermissions::ByRole
+        || ServiceRole::installed() != Some(ServiceRole::Server)
+    {
+        return None;
+    }
+
+    let server_dir = std::path::absolute(config.data_dir.as_ref()?).ok()?;
+    Some(server_dir.join(LOCAL_BACKUPS))
 }
 
 /// The check of the directory of volumes. Its record is in the folder of the server or the agent, and ends with that.

@@ -89,7 +89,7 @@ impl PreparedServer {
         );
 
         let moved_from = compare(&config, inventory.as_ref(), (&store, &keyring), &cluster)?;
-        let mut api_config = api_config(&config, &material, access, keyring)?;
+        let mut api_config = api_config(&config, &material, access, keyring.clone())?;
 
         api_config.service_cidrs = cluster
             .service_cidr
@@ -131,7 +131,7 @@ impl PreparedServer {
         }));
 
         api_config.advertised = advertising.addresses();
-        let backups = super::disks::backups(&config, &store);
+        let backups = super::disks::backups(&config, &store, keyring);
         let (ask_keys, requests) = mpsc::channel(1);
         let (ask_restore, restores) = mpsc::channel(1);
         let (ask_points, restore_points) = mpsc::channel(RESTORE_POINT_QUERIES_MAX);

@@ -1,7 +1,7 @@
 //! Reads a range of an archive, and finds a moment in it without reading what precedes that moment.
 //!
-//! An archive in a bucket gets a part each second, and each part begins with a frame. A binary search over these frames finds
-//! a moment among the 21,600 parts of six hours with 15 requests. An archive that is one file is read from its beginning.
+//! An archive in a bucket consists of parts, and each part begins with a frame. A binary search over these frames finds a moment.
+//! An archive that is one file is read from its beginning.
 
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
@@ -15,7 +15,7 @@ use raft_store::backup::ArchiveFrame;
 use crate::bucket::Bucket;
 use crate::files;
 use crate::moment::RestoreTarget;
-use crate::parts::{self, ArchiveParts, part_name};
+use crate::parts::{self, ArchivePart, ArchiveParts};
 
 /// All bytes of an archive.
 pub(crate) const WHOLE: Range<u64> = 0..u64::MAX;
@@ -25,6 +25,15 @@ pub(crate) struct StoredArchive {
     path: PathBuf,
     /// The sizes of the parts by their names; `None` for an archive that is one file.
     sizes: OnceCell<Option<BTreeMap<String, u64>>>,
+}
+
+/// Goes on with a new listing if a part is gone. A server removes the parts that it has merged.
+struct RelistingReader {
+    path: PathBuf,
+    /// What remains to be read.
+    range: Range<u64>,
+    listed: Box<dyn Read>,
+    relisted_at: Option<u64>,
 }
 
 impl StoredArchive {
@@ -38,6 +47,21 @@ impl StoredArchive {
     /// Reads from the frame at the start of a range. The reader may go on beyond the end of the range, and fails where a part
     /// is missing.
     pub(crate) fn open(&self, range: Range<u64>) -> io::Result<Box<dyn Read>> {
+        let listed = match self.open_listed(range.clone()) {
+            // The part in which the range begins is gone.
+            Err(error) if error.kind() == ErrorKind::NotFound => relisted(&self.path, range.clone(), error),
+            opened => opened,
+        };
+
+        Ok(Box::new(RelistingReader {
+            path: self.path.clone(),
+            range,
+            listed: listed?,
+            relisted_at: None,
+        }))
+    }
+
+    fn open_listed(&self, range: Range<u64>) -> io::Result<Box<dyn Read>> {
         if range.is_empty() {
             return Ok(Box::new(io::empty()));
         }
@@ -46,15 +70,21 @@ impl StoredArchive {
             return skipped(self.open_file()?, range.start);
         };
 
-        if parts.offsets.last().is_some_and(|last| *last >= range.end) {
+        if parts
+            .parts
+            .last()
+            .is_some_and(|last| last.range.start >= range.end)
+        {
             parts.gap = None;
         }
 
-        // A range can begin inside a part, because the first part has several frames.
-        let before = parts.offsets.partition_point(|offset| *offset <= range.start);
-        parts.offsets.drain(..before.saturating_sub(1));
-        parts.offsets.retain(|offset| *offset < range.end);
-        let first = parts.offsets.first().copied().unwrap_or(range.start);
+        // A range can begin inside a part, because a part can have several frames.
+        let before = parts
+            .parts
+            .partition_point(|part| part.range.start <= range.start);
+        parts.parts.drain(..before.saturating_sub(1));
+        parts.parts.retain(|part| part.range.start < range.end);
+        let first = parts.parts.first().map_or(range.start, |part| part.range.start);
 
         let reader = match Bucket::of(&self.path)? {
             Some((bucket, prefix)) => bucket.read_parts(&prefix, parts),
@@ -66,36 +96,41 @@ impl StoredArchive {
 
     /// A short range that has the last frame up to a moment, and the frame after it.
     pub(crate) fn range_around(&self, at: RestoreTarget) -> io::Result<Range<u64>> {
-        let Some(ArchiveParts { offsets, .. }) = self.parts()? else {
+        let Some(ArchiveParts { parts, .. }) = self.parts()? else {
             return Ok(WHOLE);
         };
 
         // The part `low` is the first one or begins at or before the moment. The part `high` does not.
         let mut low = 0;
-        let mut high = offsets.len();
+        let mut high = parts.len();
 
         while high - low > 1 {
             let middle = low.midpoint(high);
 
-            if self.begins_by(offsets[middle], at)? {
+            if self.begins_by(&parts[middle], at)? {
                 low = middle;
             } else {
                 high = middle;
             }
         }
 
-        let start = offsets.get(low).copied().unwrap_or(WHOLE.start);
-        let end = offsets.get(high + 1).copied().unwrap_or(WHOLE.end);
+        let start = parts.get(low).map_or(WHOLE.start, |part| part.range.start);
+        let end = parts.get(high + 1).map_or(WHOLE.end, |part| part.range.start);
         Ok(start..end)
     }
 
     /// Whether the first frame of a part is not after a moment. A damaged part counts as later, so that the search ends before
     /// it, and the reader reports it if the moment needs it.
-    fn begins_by(&self, offset: u64, at: RestoreTarget) -> io::Result<bool> {
+    fn begins_by(&self, part: &ArchivePart, at: RestoreTarget) -> io::Result<bool> {
         let first_frame = || {
-            let part = files::open(&self.path.join(part_name(offset)));
+            let file = files::open(&self.path.join(&part.name));
 
-            match part.and_then(|mut part| ArchiveFrame::read(&mut part)) {
+            match file.and_then(|mut file| ArchiveFrame::read(&mut file)) {
+                // The reader would find the merged part, and so not notice that the search has ended too early.
+                Err(error) if error.kind() == ErrorKind::NotFound => Err(io::Error::other(format!(
+                    "its part {} was removed during the search; repeat the command",
+                    part.name
+                ))),
                 Err(error) if is_damage(&error) => Ok(None),
                 read => read,
             }
@@ -135,12 +170,56 @@ impl StoredArchive {
     }
 }
 
+impl Read for RelistingReader {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        loop {
+            match self.listed.read(buffer) {
+                Ok(length) => {
+                    self.range.start += length as u64;
+                    return Ok(length);
+                }
+                Err(error)
+                    if error.kind() == ErrorKind::NotFound && self.relisted_at != Some(self.range.start) =>
+                {
+                    self.relisted_at = Some(self.range.start);
+                    self.listed = relisted(&self.path, self.range.clone(), error)?;
+                }
+                Err(error) => return Err(error),
+            }
+        }
+    }
+}
+
+/// The room that an archive takes in its destination; 0 if it is missing.
+pub(crate) fn stored_bytes(path: &Path) -> io::Result<u64> {
+    let stored = match list(path)? {
+        Some(sizes) => Ok(sizes.values().sum()),
+        None => files::size(path),
+    };
+
+    match stored {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(0),
+        stored => stored,
+    }
+}
+
 /// Whether an error says that an archive is damaged, and not that it is out of reach.
 pub(crate) fn is_damage(error: &io::Error) -> bool {
     matches!(
         error.kind(),
         ErrorKind::InvalidData | ErrorKind::UnexpectedEof | ErrorKind::NotFound
     )
+}
+
+/// Opens a range again after `error`. An archive that was removed as a whole must not look as if it ended here.
+fn relisted(path: &Path, range: Range<u64>, error: io::Error) -> io::Result<Box<dyn Read>> {
+    let archive = StoredArchive::new(path.to_owned());
+
+    if archive.parts()?.is_none_or(|parts| parts.end() <= range.start) {
+        return Err(error);
+    }
+
+    archive.open_listed(range)
 }
 
 fn list(path: &Path) -> io::Result<Option<BTreeMap<String, u64>>> {

@@ -1,7 +1,8 @@
 //! Tries a state out: a store and an API server start from it, and list every kind. They have no socket and run no controller, so
 //! that they never reach the webhooks and the nodes of the real cluster.
+//!
+//! The store is in memory and shares the objects with the state, so that a small server has room for it.
 
-use std::os::unix::fs::DirBuilderExt as _;
 use std::sync::Arc;
 
 use access::seal::Keyring;
@@ -13,32 +14,17 @@ use raft_store::{Env, Store, StoreOptions, Transaction};
 
 /// Without keys, encrypted objects are listed by their names.
 pub async fn boot(state: &FrozenState, keyring: Option<Keyring>) -> Result<ObjectCensus, Failure> {
-    let dir = std::env::temp_dir().join(format!("kontiki-verify-{}", Env::system().random.next()));
+    let options = StoreOptions::in_memory();
+    let member = options.member;
+    let shared = state.clone();
 
-    std::fs::DirBuilder::new()
-        .mode(0o700)
-        .create(&dir)
-        .step("cannot create a temporary directory")?;
+    let store = Store::open_on(move || shared.storage_in_memory(member), options, Env::system())
+        .await
+        .step("cannot start a store from the backup")?;
 
-    let booted = async {
-        let options = StoreOptions::in_dir(&dir);
-
-        state
-            .create_cluster(&dir, options.member)
-            .step("cannot create a store from the backup")?;
-
-        let store = Store::open(options, Env::system())
-            .await
-            .step("cannot start a store from the backup")?;
-
-        let listed = list(&store, state, keyring).await;
-        store.shutdown().await;
-        listed
-    };
-
-    let booted = booted.await;
-    let removed = std::fs::remove_dir_all(&dir).step("cannot remove the temporary directory");
-    booted.and_then(|census| removed.map(|()| census))
+    let listed = list(&store, state, keyring).await;
+    store.shutdown().await;
+    listed
 }
 
 async fn list(store: &Store, state: &FrozenState, keyring: Option<Keyring>) -> Result<ObjectCensus, Failure> {

@@ -1,9 +1,9 @@
 //! Files in S3, Google Cloud Storage and Azure Blob Storage. The credentials come from the environment of the process, or from
 //! the identity of its host. All functions block.
 //!
-//! Objects cannot grow, so an archive is a folder of parts that are named by their offsets. Each part begins with a frame and
-//! is written once: a bucket with versions would keep every copy. An archive that was copied from a directory is one object.
+//! Objects cannot grow, so an archive is a folder of parts, which `appender` writes. An archive that was copied from a directory is one object.
 
+mod appender;
 #[cfg(test)]
 pub(crate) mod fake;
 mod ranges;
@@ -27,12 +27,14 @@ use object_store::{
 use tokio::runtime::Runtime;
 use tokio_util::io::{StreamReader, SyncIoBridge};
 
+pub(crate) use self::appender::ArchiveAppender;
 use crate::download::ObjectDownload;
-use crate::parts::{ArchiveParts, part_name};
+use crate::parts::{ArchivePart, ArchiveParts};
 
 const SCHEMES: [&str; 3] = ["s3", "gs", "az"];
-/// Number of parts that are fetched ahead of the reader.
-const AHEAD: usize = 32;
+/// How many parts are fetched ahead of the reader, and how many bytes these may have.
+const AHEAD_MAX: u64 = 32;
+const AHEAD_BYTES_MAX: u64 = 32 << 20;
 /// A request fails if the store sends nothing for this long.
 const SILENCE_MAX: &str = "30s";
 /// The client library does not report the progress of an upload, so one of more than [`SMALL_BYTES`] gets this time for each
@@ -64,13 +66,6 @@ pub(crate) struct Bucket {
 
 /// Creates a client, given its limit for silence.
 type ClientFactory = Box<dyn Fn(&str) -> object_store::Result<Arc<dyn ObjectStore>> + Send + Sync>;
-
-/// Appends to an archive in a bucket. An object cannot grow, so the bytes go into parts that are named by their offset.
-pub(crate) struct ArchiveAppender {
-    bucket: &'static Bucket,
-    prefix: Name,
-    offset: u64,
-}
 
 /// A URL has an unknown scheme, or an invalid bucket or name.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
@@ -245,18 +240,19 @@ impl Bucket {
 
     /// Reads these parts of an archive as one file.
     pub(crate) fn read_parts(&self, prefix: &Name, parts: ArchiveParts) -> Box<dyn Read> {
-        let ArchiveParts { offsets, gap } = parts;
+        let ArchiveParts { parts, gap } = parts;
+        let largest = parts.iter().map(ArchivePart::bytes).max().unwrap_or(0);
+        let ahead = (AHEAD_BYTES_MAX / largest.max(1)).clamp(1, AHEAD_MAX);
         let store = self.store.clone();
         let prefix = prefix.clone();
 
-        let fetch = move |offset: u64| {
-            let download =
-                ObjectDownload::new(store.clone(), prefix.clone().join(&*part_name(offset)), STALL_MAX);
+        let fetch = move |part: ArchivePart| {
+            let download = ObjectDownload::new(store.clone(), prefix.clone().join(&*part.name), STALL_MAX);
 
             download.into_stream().try_collect::<Vec<Bytes>>()
         };
 
-        let parts = futures::stream::iter(offsets).map(fetch).buffered(AHEAD);
+        let parts = futures::stream::iter(parts).map(fetch).buffered(ahead as usize);
 
         let parts = parts
             .map_ok(|pieces| Bytes::from(pieces.concat()))
@@ -314,7 +310,8 @@ impl Bucket {
         Ok(())
     }
 
-    /// A large file is uploaded in pieces, and appears when it is complete.
+    /// A large file is uploaded in pieces, and appears when it is complete. A store would keep the pieces of a failed upload,
+    /// and charge for them.
     pub(crate) fn write(
         &self,
         name: &Name,
@@ -329,12 +326,19 @@ impl Bucket {
                 self.runtime.handle().clone(),
             ));
 
-            content(&mut writer)?;
+            let written = content(&mut writer).and_then(|()| writer.flush());
+            let (mut bridge, _) = writer.into_parts();
 
-            writer
-                .into_inner()
-                .map_err(io::IntoInnerError::into_error)?
-                .shutdown()
+            // The library aborts an upload whose last step fails.
+            if written.is_ok() {
+                return bridge.shutdown();
+            }
+
+            if let Err(error) = self.runtime.block_on(bridge.into_inner().abort()) {
+                tracing::warn!(%name, %error, "cannot abort a failed upload");
+            }
+
+            written
         })?;
 
         self.size(name)
@@ -342,25 +346,33 @@ impl Bucket {
 
     /// Removes an object, and the parts below its name.
     pub(crate) fn remove(&self, name: &Name) -> io::Result<()> {
-        let parts: Vec<_> = self
-            .names(name)?
-            .into_iter()
-            .map(|part| Ok(name.clone().join(&*part)))
-            .collect();
+        let parts = self.names(name)?;
 
+        if parts.is_empty() {
+            return self.delete(name);
+        }
+
+        self.delete_all(parts.iter().map(|part| name.clone().join(&**part)).collect())
+    }
+
+    /// Removes these objects, of which some may be gone already.
+    fn delete_all(&self, names: Vec<Name>) -> io::Result<()> {
         let removing = async {
-            match parts.is_empty() {
-                true => self.store.delete(name).await,
-                false => self
-                    .store
-                    .delete_stream(futures::stream::iter(parts).boxed())
-                    .try_collect::<Vec<_>>()
-                    .await
-                    .map(drop),
+            let mut results = self
+                .store
+                .delete_stream(futures::stream::iter(names).map(Ok).boxed());
+
+            while let Some(result) = results.next().await {
+                match result {
+                    Ok(_) | Err(object_store::Error::NotFound { .. }) => {}
+                    Err(error) => return Err(failed(error)),
+                }
             }
+
+            Ok(())
         };
 
-        self.runtime.block_on(removing).map_err(failed)
+        self.runtime.block_on(removing)
     }
 }
 
@@ -395,7 +407,9 @@ fn connect(scheme: &str, bucket: &str, silence: &str) -> object_store::Result<Ar
 }
 
 fn s3(builder: aws::AmazonS3Builder, silence: &str) -> object_store::Result<aws::AmazonS3> {
+    // Some stores do not implement the request that deletes many objects.
     builder
+        .with_disable_bulk_delete(true)
         .with_http_connector(route::BucketConnector)
         .with_retry(retry())
         .with_config(
@@ -419,25 +433,6 @@ fn retry() -> RetryConfig {
         max_retries: RETRIES_MAX,
         retry_timeout: RETRYING_MAX,
         ..RetryConfig::default()
-    }
-}
-
-impl ArchiveAppender {
-    pub(crate) fn new(bucket: &'static Bucket, prefix: Name, offset: u64) -> Self {
-        Self {
-            bucket,
-            prefix,
-            offset,
-        }
-    }
-
-    /// After an error, the caller must repeat the same bytes: the first request may still arrive.
-    pub(crate) fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.bucket
-            .put(&self.prefix.clone().join(&*part_name(self.offset)), bytes)?;
-
-        self.offset += bytes.len() as u64;
-        Ok(())
     }
 }
 

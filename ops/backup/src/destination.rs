@@ -20,9 +20,28 @@ pub(crate) use self::survey::has_files;
 pub use self::verification::{verify_latest_objects, verify_objects};
 use crate::files::is_url;
 use crate::folder::failed;
+use crate::tree::file_system;
 
 /// The record in the directory of the store.
 const RECORD: &str = "backup-disk.json";
+
+/// The types of NFS, SMB, CIFS, SMB2, CephFS, 9P, Lustre and AFS in `statfs`. FUSE may be a local disk.
+const NETWORK_FILE_SYSTEMS: [u32; 8] = [
+    0x6969,
+    0x517b,
+    0xff53_4d42,
+    0xfe53_4d42,
+    0x00c3_6400,
+    0x0102_1997,
+    0x0bd0_0bd0,
+    0x6b41_4653,
+];
+
+/// Whether the files of a destination outlast this host. In doubt, they do not.
+pub fn is_remote(destination: &Path) -> bool {
+    file_system(destination)
+        .is_ok_and(|found| found.is_none_or(|disk| NETWORK_FILE_SYSTEMS.contains(&(disk.f_type as u32))))
+}
 
 /// What one server remembers about the directory of the schedule. A bucket cannot be unmounted, and always passes.
 #[derive(Clone, Debug, Default)]

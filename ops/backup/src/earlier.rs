@@ -4,10 +4,11 @@
 
 use std::cell::OnceCell;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use api_objects::images::PushedImageRecord;
 use command::failure::{Failure, FailureCode, FailureContext as _};
-use raft_store::{Store, View};
+use raft_store::{Feature, Store, View};
 use restore_plan::{
     NamedBackup, ObjectSource, ObjectsAtRevision, RestoreCommand, RestoreInventory, RestorePoint,
     RestoreRequest, RestoreScope,
@@ -16,6 +17,7 @@ use restore_plan::{
 use crate::folder::{ArchivePosition, BackupLineage};
 use crate::history::{self, RunningServer};
 use crate::images::{ImageBackups, ImageKey, StoredBlobs};
+use crate::keys::BackupKeyring;
 use crate::moment::RestoreTarget;
 use crate::progress::ProgressSink;
 use crate::reader::BackupReader;
@@ -34,6 +36,8 @@ pub(crate) struct EarlierSearch<'a> {
     pub(crate) other_cluster: Option<&'a str>,
     /// The history to which the schedule of this server writes.
     pub(crate) lineage: Option<BackupLineage>,
+    /// The state that is found needs only the keys that these began with.
+    pub(crate) keys: &'a Arc<BackupKeyring>,
     pub(crate) progress: ProgressSink<'a>,
 }
 
@@ -42,6 +46,8 @@ pub(crate) struct EarlierState {
     pub(crate) view: View,
     pub(crate) state: ObjectsAtRevision,
     pub(crate) moment: RestorePoint,
+    /// Set if the state is from a backup that is not authenticated.
+    pub(crate) warning: Option<String>,
     /// The destinations that may have the images, each with its blobs once they are listed.
     destinations: Vec<(PathBuf, OnceCell<StoredBlobs>)>,
 }
@@ -66,7 +72,7 @@ impl EarlierState {
         // A history that cannot be read matters only if the backups lack the moment.
         let readable = recent.as_ref().ok().and_then(Option::as_ref);
 
-        match search.in_backups(member, readable) {
+        match search.in_backups(store, member, readable) {
             Err(failure) if failure.code() == FailureCode::NotFound as u8 => {
                 recent?.map(|recent| search.in_history(recent)).ok_or(failure)
             }
@@ -121,6 +127,7 @@ impl EarlierSearch<'_> {
     /// The state in the backups, unless that of the history is later.
     fn in_backups(
         &self,
+        store: &Store,
         member: Option<&RunningServer>,
         recent: Option<&RecentState>,
     ) -> Result<EarlierState, Failure> {
@@ -131,7 +138,7 @@ impl EarlierSearch<'_> {
             );
         };
 
-        let mut reader = BackupReader::open(place)?;
+        let mut reader = BackupReader::open(place)?.with_keys(Some(self.keys.clone()));
 
         if let Some(cluster) = self.other_cluster {
             reader.retain_cluster(cluster);
@@ -144,7 +151,7 @@ impl EarlierSearch<'_> {
         }
 
         let loaded = reader.load(member, self.at, self.progress)?;
-        let view = loaded.state.view().clone();
+        let view = self.keys.resealed(loaded.state.view());
 
         let state = ObjectsAtRevision {
             source: ObjectSource::Backup,
@@ -152,7 +159,12 @@ impl EarlierSearch<'_> {
             time: loaded.time,
         };
 
-        Ok(self.found(view, state, reader.named()?))
+        Ok(EarlierState {
+            warning: reader
+                .unauthenticated()
+                .filter(|_| store.has(Feature::EncryptedBackups)),
+            ..self.found(view, state, reader.named()?)
+        })
     }
 
     fn in_history(&self, recent: RecentState) -> EarlierState {
@@ -171,6 +183,7 @@ impl EarlierSearch<'_> {
             view,
             state,
             moment: self.at.for_plan(state.time, named),
+            warning: None,
             destinations: directories.map(|dir| (dir.to_owned(), OnceCell::new())).collect(),
         }
     }

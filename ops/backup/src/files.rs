@@ -26,6 +26,13 @@ pub(crate) enum ArchiveSink {
     Parts(ArchiveAppender),
 }
 
+/// Earlier versions read plain archives, and know no merged parts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ArchiveFormat {
+    Plain,
+    Encrypted,
+}
+
 /// The files in a folder.
 pub(crate) fn list(dir: &Path) -> io::Result<Vec<PathBuf>> {
     match Bucket::of(dir)? {
@@ -45,6 +52,14 @@ pub fn open(path: &Path) -> io::Result<Box<dyn Read>> {
     match Bucket::of(path)? {
         Some((bucket, name)) => bucket.open(&name),
         None => Ok(Box::new(BufReader::new(File::open(machine::path(path)?)?))),
+    }
+}
+
+/// The length of a file.
+pub(crate) fn size(path: &Path) -> io::Result<u64> {
+    match Bucket::of(path)? {
+        Some((bucket, name)) => bucket.size(&name),
+        None => Ok(fs::metadata(machine::path(path)?)?.len()),
     }
 }
 
@@ -146,13 +161,13 @@ pub(crate) fn remove(path: &Path) -> io::Result<()> {
 }
 
 impl ArchiveSink {
-    /// Creates an archive with its first frames. In an object store, an empty one has no parts.
-    pub(crate) fn create(path: &Path, frames: &[u8]) -> io::Result<Self> {
+    /// Creates the archive of a backup with its first frames. In an object store, an empty one has no parts.
+    pub(crate) fn create(path: &Path, frames: &[u8], format: ArchiveFormat) -> io::Result<Self> {
         if !is_url(path) {
             return put(path, frames).map(|()| Self::File(path.to_owned()));
         }
 
-        let mut archive = Self::resume(path, 0)?;
+        let mut archive = Self::resume(path, 0, format)?;
 
         if !frames.is_empty() {
             archive.append(frames)?;
@@ -162,13 +177,14 @@ impl ArchiveSink {
     }
 
     /// Continues an archive after this many bytes. It fails for one that was copied between a directory and a bucket.
-    pub(crate) fn resume(path: &Path, length: u64) -> io::Result<Self> {
+    pub(crate) fn resume(path: &Path, length: u64, format: ArchiveFormat) -> io::Result<Self> {
         if let Some((bucket, prefix)) = Bucket::of(path)? {
             if length > 0 && bucket.names(&prefix)?.is_empty() {
                 return Err(io::Error::other("the archive is one object, which cannot grow"));
             }
 
-            return Ok(Self::Parts(ArchiveAppender::new(bucket, prefix, length)));
+            let merges = format == ArchiveFormat::Encrypted;
+            return Ok(Self::Parts(ArchiveAppender::new(bucket, prefix, length, merges)));
         }
 
         File::options()
@@ -177,6 +193,14 @@ impl ArchiveSink {
             .set_len(length)?;
 
         Ok(Self::File(path.to_owned()))
+    }
+
+    /// Why parts that were merged cannot be removed.
+    pub(crate) fn removal_error(&self) -> Option<&io::Error> {
+        match self {
+            Self::Parts(appender) => appender.removal_error.as_ref(),
+            Self::File(_) => None,
+        }
     }
 
     /// Returns only when the bytes are synced to the disk or stored in the bucket.

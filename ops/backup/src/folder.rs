@@ -3,6 +3,7 @@
 //! Only the description makes a backup visible. It is written last and removed first, so an interruption leaves unused files, but
 //! never a listed backup without its snapshot.
 
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind, Read};
 use std::ops::Range;
@@ -17,8 +18,10 @@ use raft_store::{Revision, View};
 use serde::{Deserialize, Serialize};
 
 use crate::archive::{self, StoredArchive};
-use crate::files;
+use crate::files::{self, ArchiveFormat};
+use crate::format::{self, BackupEncryption, HashingWriter, SnapshotHead, damaged};
 use crate::free_space::{BackupContent, check_room};
+use crate::keys::{BackupKey, BackupKeyring};
 use crate::moment::RestoreTarget;
 use crate::progress::DownloadMeter;
 use crate::tree::file_system;
@@ -52,6 +55,19 @@ pub struct Backup {
     pub scheduled: bool,
     /// When it last passed `kontiki backup verify`.
     pub verified: Option<Timestamp>,
+    /// The id of the backup key; `None` for format 1, which is neither encrypted nor authenticated.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key: Option<String>,
+    /// The SHA-256 of an encrypted snapshot, with which a command without keys finds damage.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub checksum: Option<String>,
+    /// Whether the server has given up its archive to make room. It then has only the state of its snapshot.
+    #[serde(
+        default,
+        rename = "archiveRemoved",
+        skip_serializing_if = "std::ops::Not::not"
+    )]
+    pub is_archive_removed: bool,
     /// Earlier versions write none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub history: Option<BackupLineage>,
@@ -111,6 +127,8 @@ pub struct LoadedState {
 /// The state after a frame of an archive, from which later frames can be applied.
 pub(crate) struct ReplayedState {
     state: FrozenState,
+    /// The key that has opened the snapshot.
+    pub(crate) key: Option<BackupKey>,
     pub(crate) position: ArchivePosition,
 }
 
@@ -252,10 +270,11 @@ impl Backup {
         seen: &LoadedState,
         server: &str,
         history: BackupLineage,
+        encryption: Option<&BackupEncryption>,
     ) -> Result<Self, Failure> {
         let time = seen.time;
         let view = seen.state.view();
-        let name = format!("{}-{server}", time.strftime("%Y%m%d-%H%M%S-%3f"));
+        let name = Self::name_at(time, server);
         let path = dir.join(&name).with_extension("json");
         let snapshot = path.with_extension("snapshot");
         files::remove_unfinished(dir);
@@ -267,9 +286,8 @@ impl Backup {
             .and_then(|disk| disk.map_or(Ok(()), has_room))
             .map_err(|error| failed(dir, &error))?;
 
-        Ok(Self {
-            bytes: files::write(&snapshot, &|file| seen.state.write(file))
-                .map_err(|error| failed(&snapshot, &error))?,
+        let mut backup = Self {
+            bytes: 0,
             path,
             name,
             time,
@@ -285,7 +303,32 @@ impl Backup {
             volumes: BTreeMap::new(),
             images: BTreeSet::new(),
             requested_volumes: BTreeSet::new(),
-        })
+            key: encryption.map(|encryption| encryption.key.id().to_owned()),
+            checksum: None,
+            is_archive_removed: false,
+        };
+
+        let associated = backup.associated_data();
+        let checksum = Cell::new(None);
+
+        let written = files::write(&snapshot, &|file| {
+            let Some(encryption) = encryption else {
+                return seen.state.write(file);
+            };
+
+            let mut hashing = HashingWriter::new(file);
+            encryption.write_snapshot(&mut hashing, &seen.state, &associated)?;
+            checksum.set(Some(hashing.finish()));
+            Ok(())
+        });
+
+        backup.bytes = written.map_err(|error| failed(&snapshot, &error))?;
+        backup.checksum = checksum.take();
+        Ok(backup)
+    }
+
+    pub(crate) fn name_at(time: Timestamp, server: &str) -> String {
+        format!("{}-{server}", time.strftime("%Y%m%d-%H%M%S-%3f"))
     }
 
     /// Writes `NAME.json`, which makes the backup visible to listings. The snapshot must be complete before.
@@ -303,14 +346,40 @@ impl Backup {
             .try_for_each(|path| files::remove(path).map_err(|error| failed(path, &error)))
     }
 
+    /// Deletes only the archive. The description says so first, because a missing archive counts as damage.
+    pub(crate) fn remove_archive(&self) -> Result<(), Failure> {
+        if !self.is_archive_removed {
+            let marked = Self {
+                is_archive_removed: true,
+                ..self.clone()
+            };
+
+            marked.save()?;
+        }
+
+        // An archive that the destination refuses to delete can still be restored.
+        let path = self.archive();
+        files::remove(&path).or_else(|error| self.save().and(Err(failed(&path, &error))))
+    }
+
+    /// Whether these keys are those of its cluster, as far as its description tells.
+    pub fn may_open_with(&self, keys: &BackupKeyring) -> bool {
+        match &self.key {
+            Some(id) => keys.find(id).is_some(),
+            None => keys.accepts_plain(),
+        }
+    }
+
+    pub(crate) fn archive_format(&self) -> ArchiveFormat {
+        match self.key {
+            Some(_) => ArchiveFormat::Encrypted,
+            None => ArchiveFormat::Plain,
+        }
+    }
+
     /// The file with the changes after this backup.
     pub fn archive(&self) -> PathBuf {
         self.path.with_extension("archive")
-    }
-
-    /// The bytes of all frames of the archive.
-    pub fn open_archive(&self) -> io::Result<Box<dyn Read>> {
-        StoredArchive::new(self.archive()).open(archive::WHOLE)
     }
 
     pub(crate) fn precedes(&self, at: RestoreTarget) -> bool {
@@ -326,15 +395,32 @@ impl Backup {
         self.search(&StoredArchive::new(self.archive()), at)
     }
 
-    /// Reads and verifies the snapshot, and the archive up to a moment.
-    pub fn load(&self, at: RestoreTarget) -> Result<LoadedState, Failure> {
+    /// Reads and verifies the snapshot, and the archive up to a moment. `keys` gets the encryption keys that they carry.
+    pub fn load(&self, at: RestoreTarget, keys: Option<&BackupKeyring>) -> Result<LoadedState, Failure> {
         let meter = DownloadMeter::silent();
         let archive = StoredArchive::new(self.archive());
 
-        let snapshot = self.read_snapshot(&meter)?;
-        let replayed = self.replay(&archive, snapshot, at, archive::WHOLE.end, &meter)?;
+        let snapshot = self.read_snapshot(keys, &meter)?;
+        let replayed = self.replay(&archive, snapshot, at, archive::WHOLE.end, keys, &meter)?;
 
         Ok(replayed.at(at))
+    }
+
+    /// Compares the files of an encrypted backup with their checksums. That needs no key, and finds accidental damage only.
+    pub fn compare_checksums(&self) -> Result<ArchivePosition, Failure> {
+        let path = self.path.with_extension("snapshot");
+        let mut hashing = HashingWriter::new(io::sink());
+
+        files::open(&path)
+            .and_then(|mut file| io::copy(&mut file, &mut hashing))
+            .map_err(|error| failed(&path, &error))?;
+
+        if self.checksum != Some(hashing.finish()) {
+            return Err(failed(&path, &damaged("the snapshot has a wrong checksum")));
+        }
+
+        self.scan(&StoredArchive::new(self.archive()), RestoreTarget::Latest)?
+            .whole()
     }
 
     /// As [`Self::reach`]. It reads only a few frames of an archive that has parts.
@@ -364,27 +450,103 @@ impl Backup {
         self.frames(archive, archive::WHOLE, self.start(), at, &mut |_| Ok(()))
     }
 
-    pub(crate) fn read_snapshot(&self, meter: &DownloadMeter<'_>) -> Result<ReplayedState, Failure> {
+    pub(crate) fn read_snapshot(
+        &self,
+        keys: Option<&BackupKeyring>,
+        meter: &DownloadMeter<'_>,
+    ) -> Result<ReplayedState, Failure> {
         let path = self.path.with_extension("snapshot");
+        let unreadable = |error: io::Error| failed(&path, &error);
+        let not_described = || unreadable(damaged("it is not the snapshot that its description names"));
+        let mut file = meter.reader(files::open(&path).map_err(unreadable)?);
 
-        let state = files::open(&path)
-            .and_then(|file| FrozenState::read(&mut meter.reader(file)))
-            .map_err(|error| failed(&path, &error))?;
+        // An earlier version that amends a description drops the id of the key.
+        let (state, key) = match SnapshotHead::read(&mut file).map_err(unreadable)? {
+            SnapshotHead::Plain(_) if self.key.is_some() => return Err(not_described()),
+            SnapshotHead::Plain(_) if keys.is_some_and(|keys| !keys.accepts_plain()) => {
+                return Err(self.not_authentic());
+            }
+            SnapshotHead::Plain(head) => {
+                let state = FrozenState::read(&mut io::Cursor::new(head).chain(file));
+                (state.map_err(unreadable)?, None)
+            }
+            SnapshotHead::Encrypted(id) if self.key.as_ref().is_some_and(|named| *named != id) => {
+                return Err(not_described());
+            }
+            SnapshotHead::Encrypted(id) => {
+                let keys = keys.ok_or_else(|| self.needs_keys())?;
+                let key = keys.find(&id).ok_or_else(|| self.needs_other_keys())?;
+                let read = format::read_snapshot(&mut file, &key, &self.associated_data());
+                let (state, carried) = read.map_err(unreadable)?;
+
+                keys.collect(&carried);
+                (state, Some(key))
+            }
+        };
 
         if state.view().hash().to_string() != self.hash {
-            return Err(failed(
-                &path,
-                &io::Error::new(
-                    ErrorKind::InvalidData,
-                    "it is not the snapshot that its description names",
-                ),
-            ));
+            return Err(not_described());
+        }
+
+        if let Some(keys) = keys {
+            keys.collect_from(state.view());
         }
 
         Ok(ReplayedState {
             state,
+            key,
             position: self.start(),
         })
+    }
+
+    /// The fields by which a restore chooses a backup. An encrypted snapshot opens only if they are unchanged.
+    fn associated_data(&self) -> String {
+        let mut text = format!(
+            "snapshot {} {} {} {} {} {}",
+            self.name,
+            self.time.as_nanosecond(),
+            self.revision,
+            self.hash,
+            self.cluster,
+            self.server
+        );
+
+        if let Some(lineage) = &self.history {
+            text += &format!(" {} {}", lineage.identity, lineage.rewinds);
+            text.extend(lineage.follows.iter().map(|(name, end)| format!(" {name} {end}")));
+        }
+
+        text
+    }
+
+    /// The failure of a command that has no keys.
+    pub fn needs_keys(&self) -> Failure {
+        Failure::new(
+            FailureCode::Permission,
+            format!("the backup {} is encrypted", self.name),
+        )
+        .fix("pass the file of `kontiki backup export-keys` with --keys")
+    }
+
+    fn needs_other_keys(&self) -> Failure {
+        Failure::new(
+            FailureCode::Conflict,
+            format!("these keys do not decrypt the backup {}", self.name),
+        )
+        .why("they are those of another cluster, or the backup key was replaced after their export")
+        .fix("pass the newest file that `kontiki backup export-keys` has written for its cluster with --keys")
+    }
+
+    fn not_authentic(&self) -> Failure {
+        Failure::new(
+            FailureCode::Conflict,
+            format!("the backup {} does not belong to these keys", self.name),
+        )
+        .why("it is not encrypted, and their cluster has never written such a backup")
+        .fix(format!(
+            "pass the keys of its cluster with --keys, or remove {} and find out who has written it",
+            self.path.display()
+        ))
     }
 
     /// Applies and verifies the frames up to a moment. It requests no part that begins at or after the offset `end`.
@@ -394,12 +556,27 @@ impl Backup {
         start: ReplayedState,
         at: RestoreTarget,
         end: u64,
+        keys: Option<&BackupKeyring>,
         meter: &DownloadMeter<'_>,
     ) -> Result<ReplayedState, Failure> {
-        let ReplayedState { mut state, position } = start;
+        let ReplayedState {
+            mut state,
+            key,
+            position,
+        } = start;
 
         let mut apply = |frame: &ArchiveFrame| {
-            state = state.after(frame)?;
+            let before = state.view().revision();
+
+            state = match &key {
+                Some(key) => state.after(&format::decrypt_frame(frame, state.view(), key, &self.name)?)?,
+                None => state.after(frame)?,
+            };
+
+            if let Some(keys) = keys {
+                keys.collect_after(state.view(), before);
+            }
+
             meter.add(frame.bytes());
             Ok(())
         };
@@ -408,6 +585,7 @@ impl Backup {
 
         Ok(ReplayedState {
             state,
+            key,
             position: position.whole()?,
         })
     }
@@ -424,7 +602,9 @@ impl Backup {
 
     /// Whether no later frame is needed for a moment. A manual backup has no archive.
     fn ends_at(&self, position: &ArchivePosition, at: RestoreTarget) -> bool {
-        !self.scheduled || matches!(at, RestoreTarget::Revision(wanted) if position.revision >= wanted)
+        !self.scheduled
+            || self.is_archive_removed
+            || matches!(at, RestoreTarget::Revision(wanted) if position.revision >= wanted)
     }
 
     /// Visits the frames in a range of the archive that lead to a moment. `reach` counts if there are none.

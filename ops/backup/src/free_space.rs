@@ -21,7 +21,7 @@ pub type NodeReserve = Box<dyn Fn(u64) -> Option<(u64, u64)> + Send + Sync>;
 /// What is about to be written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BackupContent {
-    /// A snapshot of the objects. It is small, and may use half of the margin that data leaves above the threshold.
+    /// A snapshot of the objects, or their changes. They are small, and may use half of the margin that data leaves.
     Objects,
     /// The data of volumes and pushed images, or what is cached of it.
     Data,
@@ -34,30 +34,63 @@ pub fn share_disks_with_node(reserve: NodeReserve) {
 
 /// Fails if a file system cannot spare this many bytes.
 pub fn check_room(disk: &StatFs, bytes: u64, writing: BackupContent) -> io::Result<()> {
-    let unit = u64::try_from(disk.f_frsize).unwrap_or(0);
-    let free = disk.f_bavail.saturating_mul(unit);
-    let total = disk.f_blocks.saturating_mul(unit);
-    let reserve = reserve(total, OF_NODE.get().and_then(|of_node| of_node(total)), writing);
-
-    // Some file systems report no size.
-    if total == 0 || reserve == 0 || free >= reserve.saturating_add(bytes) {
+    if shortage(disk, bytes, writing) == 0 {
         return Ok(());
     }
 
     let text = format!(
         "the destination is full: backups leave {} MiB of its disk free",
-        reserve.div_ceil(1 << 20)
+        reserve_on(disk, writing).div_ceil(1 << 20)
     );
 
     Err(io::Error::new(ErrorKind::StorageFull, text))
 }
 
+/// How much more free space a file system needs to spare this many bytes.
+pub(crate) fn shortage(disk: &StatFs, bytes: u64, writing: BackupContent) -> u64 {
+    // Some file systems report no size.
+    if capacity(disk) == 0 {
+        return 0;
+    }
+
+    reserve_on(disk, writing)
+        .saturating_add(bytes)
+        .saturating_sub(free(disk))
+}
+
+/// How many bytes a file system can spare.
+pub(crate) fn spare(disk: &StatFs, writing: BackupContent) -> u64 {
+    if capacity(disk) == 0 {
+        return u64::MAX;
+    }
+
+    free(disk).saturating_sub(reserve_on(disk, writing))
+}
+
+pub(crate) fn capacity(disk: &StatFs) -> u64 {
+    disk.f_blocks.saturating_mul(block_bytes(disk))
+}
+
+fn free(disk: &StatFs) -> u64 {
+    disk.f_bavail.saturating_mul(block_bytes(disk))
+}
+
+fn block_bytes(disk: &StatFs) -> u64 {
+    u64::try_from(disk.f_frsize).unwrap_or(0)
+}
+
+fn reserve_on(disk: &StatFs, writing: BackupContent) -> u64 {
+    let total = capacity(disk);
+    reserve(total, OF_NODE.get().and_then(|of_node| of_node(total)), writing)
+}
+
 fn reserve(total: u64, of_node: Option<(u64, u64)>, writing: BackupContent) -> u64 {
     let (threshold, kept) = of_node.unwrap_or_default();
+    let of_any_disk = RESERVE_BYTES_MAX.min(total / 20);
 
     match writing {
-        BackupContent::Objects => threshold.midpoint(kept),
-        BackupContent::Data => kept.max(RESERVE_BYTES_MAX.min(total / 20)),
+        BackupContent::Objects => threshold.midpoint(kept).max(of_any_disk / 2),
+        BackupContent::Data => kept.max(of_any_disk),
     }
 }
 
@@ -68,10 +101,10 @@ mod tests {
     #[test]
     fn backups_leave_a_part_of_each_disk_free_and_stay_above_the_threshold_of_the_node() {
         for (total, of_node, of_objects, of_data) in [
-            (100, None, 0, 5),
-            (1 << 20, None, 0, 2048),
+            (100, None, 2, 5),
+            (1 << 20, None, 1024, 2048),
             (1000, Some((150, 278)), 214, 278),
-            (10_000, Some((0, 128)), 64, 500),
+            (10_000, Some((0, 128)), 250, 500),
         ] {
             let of_node = of_node.map(|(threshold, kept): (u64, u64)| (threshold << 20, kept << 20));
 

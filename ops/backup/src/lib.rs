@@ -8,7 +8,8 @@
 //!
 //! | Modules | Responsibility |
 //! |---|---|
-//! | [`schedule`], `writer`, `pruning` | write the scheduled backups of a server with their archives, and remove old ones |
+//! | [`schedule`], `writer`, `pruning`, `budget` | write the scheduled backups of a server with their archives, and remove old ones |
+//! | [`keys`], `format`, `cipher` | compress, encrypt and authenticate snapshots and archives |
 //! | [`request`], [`restore`], `default_directory` | execute the commands that a running server receives |
 //! | [`moment`], [`history`] | parse `--at`, and find the backup that contains this state |
 //! | [`reader`], `archive`, [`progress`] | download what this state needs, once |
@@ -23,15 +24,19 @@ mod archive;
 mod batches;
 pub mod boot;
 mod bucket;
+mod budget;
+mod cipher;
 mod default_directory;
 pub mod destination;
 mod download;
 mod earlier;
 pub mod files;
 pub mod folder;
+mod format;
 pub mod free_space;
 pub mod history;
 pub mod images;
+pub mod keys;
 pub mod moment;
 mod parts;
 pub mod progress;

@@ -7,6 +7,7 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use command::failure::{Failure, FailureCode};
 use jiff::Timestamp;
@@ -17,6 +18,7 @@ use values::command_line;
 use crate::archive::StoredArchive;
 use crate::folder::{self, ArchivePosition, Backup, LoadedState, ReplayedState};
 use crate::history::{self, ReadPosition, RunningServer};
+use crate::keys::BackupKeyring;
 use crate::moment::RestoreTarget;
 use crate::progress::{DownloadMeter, ProgressSink};
 
@@ -26,6 +28,10 @@ pub struct BackupReader {
     from: PathBuf,
     /// All backups in the directory.
     backups: Vec<Backup>,
+    /// Without keys, only backups of format 1 can be loaded.
+    keys: Option<Arc<BackupKeyring>>,
+    /// The backups of any cluster in the directory that the keys decrypt.
+    encrypted: Vec<Backup>,
     /// The archives that were used, by their paths.
     archives: RefCell<BTreeMap<PathBuf, StoredArchive>>,
     /// The results of the searches, each with the description of its backup and its moment.
@@ -46,10 +52,37 @@ impl BackupReader {
         Ok(Self {
             from: from.to_owned(),
             backups: folder::list(history::directory_of(from))?,
+            keys: None,
+            encrypted: Vec::new(),
             archives: RefCell::default(),
             positions: RefCell::default(),
             replayed: RefCell::default(),
         })
+    }
+
+    /// Loads with these keys, which get the encryption keys that the backups carry.
+    #[must_use]
+    pub fn with_keys(self, keys: Option<Arc<BackupKeyring>>) -> Self {
+        let is_decrypted = |backup: &&Backup| {
+            backup.key.is_some() && keys.as_ref().is_some_and(|keys| backup.may_open_with(keys))
+        };
+
+        Self {
+            encrypted: self.backups.iter().filter(is_decrypted).cloned().collect(),
+            keys,
+            ..self
+        }
+    }
+
+    /// The warning for a state that was just loaded from a backup of format 1.
+    pub fn unauthenticated(&self) -> Option<String> {
+        let replayed = self.replayed.borrow();
+        let (path, _) = replayed.as_ref().filter(|(_, state)| state.key.is_none())?;
+
+        Some(format!(
+            "{} has the format of 0.5.0 and earlier, so a change by a writer of the destination is not noticed",
+            path.display()
+        ))
     }
 
     /// The highest revision at which a backup in the directory begins.
@@ -170,10 +203,48 @@ impl BackupReader {
             .fix(format!("see what they cover: {command}")));
         };
 
+        if dir == from {
+            self.check_not_planted(backup, at)?;
+        }
+
+        if backup.is_archive_removed && matches!(at, RestoreTarget::Time(time) if time > backup.time) {
+            return Err(Failure::new(
+                FailureCode::NotFound,
+                format!("no backup of this cluster in {shown} has that state"),
+            )
+            .why("the server has given up the changes of that time, because its archives had no more room")
+            .fix(format!(
+                "restore the state of {:.0} with --at rev:{}",
+                backup.time, backup.revision
+            )));
+        }
+
         Ok(LocatedState {
             backup: backup.clone(),
             position,
         })
+    }
+
+    /// Every writer of the destination can make up a backup of format 1. So it never takes the place of an encrypted one.
+    fn check_not_planted(&self, chosen: &Backup, at: RestoreTarget) -> Result<(), Failure> {
+        let Some(encrypted) = self.encrypted.iter().rfind(|backup| backup.precedes(at)) else {
+            return Ok(());
+        };
+
+        if chosen.key.is_some() {
+            return Ok(());
+        }
+
+        Err(Failure::new(
+            FailureCode::Conflict,
+            format!("the backup {} is not authenticated", chosen.name),
+        )
+        .why("the cluster had encrypted backups by then, so another writer of the destination may have made it")
+        .fix(format!(
+            "use the encrypted one with --from {}, or, if you trust it, --from {}",
+            encrypted.path.display(),
+            chosen.path.display()
+        )))
     }
 
     fn reach(&self, backup: &Backup, at: RestoreTarget) -> Result<ArchivePosition, Failure> {
@@ -214,12 +285,16 @@ impl BackupReader {
 
         let meter = DownloadMeter::new(&backup.name, bytes, progress);
 
+        let keys = self.keys.as_deref();
+
         let start = match earlier {
             Some(state) => state,
-            None => backup.read_snapshot(&meter)?,
+            None => backup.read_snapshot(keys, &meter)?,
         };
 
-        let replayed = self.with_archive(backup, |archive| backup.replay(archive, start, at, end, &meter))?;
+        let replayed = self.with_archive(backup, |archive| {
+            backup.replay(archive, start, at, end, keys, &meter)
+        })?;
         let loaded = replayed.at(at);
         self.replayed.replace(Some((backup.path.clone(), replayed)));
 

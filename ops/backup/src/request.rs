@@ -12,13 +12,15 @@ use raft_store::{Transaction, View};
 use serde::{Deserialize, Serialize};
 
 use crate::folder::{self, Backup, LoadedState};
+use crate::format::BackupEncryption;
 use crate::history::{self, RunningServer};
+use crate::keys::BackupKeyring;
 use crate::moment::RestoreTarget;
 use crate::restore::{ObjectRestore, ServerRestoreRequest, current};
 use crate::schedule::{BackupRunner, BackupSchedule, BackupVerification, LastScheduledRun, SavedImages};
 use crate::selection::RestoreSelection;
 pub use crate::selection::open;
-use crate::{default_directory, images, writer};
+use crate::{default_directory, destination, images, writer};
 
 /// What a command asks a running server to do with its backups.
 #[derive(Debug, Serialize, Deserialize)]
@@ -56,7 +58,7 @@ pub struct BackupReport {
     pub last_verified: Option<Timestamp>,
     /// The schedule of the cluster, if it has one.
     pub schedule: Option<BackupSchedule>,
-    /// The directory of the schedule, or else that of the last backup.
+    /// The directory of the schedule, or else that of the last manual backup, or else that of the server's local backups.
     pub directory: Option<PathBuf>,
     /// The newest backup of this cluster in `directory`.
     pub last: Option<Backup>,
@@ -77,13 +79,25 @@ pub struct BackupReport {
     /// The regular verification, if the schedule has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub verification: Option<BackupVerification>,
+    /// Why old backups cannot be removed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub removal_failure: Option<Failure>,
+    /// Where the unbroken archive of this server begins, if it has given up earlier changes to make room.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub shortened_to: Option<Timestamp>,
+    /// Whether `directory` is in a bucket or on a network file system.
+    #[serde(default)]
+    pub is_remote: bool,
+    /// Whether no exported file is known to open the backups that this server writes.
+    #[serde(default)]
+    pub lacks_export: bool,
 }
 
 impl BackupReport {
     /// Lists the backups of the server with this data directory. It blocks.
     pub fn of(backups: &BackupRunner, data: &Path) -> Self {
         let view = backups.store.view();
-        let directory = default_directory::find(&view, data);
+        let directory = default_directory::find(&view, data).or_else(|| backups.local_directory.clone());
         let cluster = folder::cluster_of(&view);
 
         let LastScheduledRun {
@@ -91,6 +105,7 @@ impl BackupReport {
             archived_until,
             failure,
             backup,
+            removal_failure,
         } = backups.last_step();
 
         let open = backup.filter(|_| archives_to == directory);
@@ -123,10 +138,15 @@ impl BackupReport {
 
         let lost = open.filter(is_lost).map(|open| open.name);
         let verification = backups.verification();
+        let running = RunningServer::of(&backups.store);
         let passed = verification.as_ref().and_then(|own| own.passed);
 
         Self {
             schedule: BackupSchedule::of(&view).unwrap_or_default(),
+            is_remote: directory.as_deref().is_some_and(destination::is_remote),
+            lacks_export: backups.lacks_export(),
+            shortened_to: shortened_to(&all, &running.server),
+            removal_failure,
             directory,
             images_failure: backups.images_failure(),
             verification,
@@ -135,7 +155,7 @@ impl BackupReport {
                 .filter_map(|backup| backup.verified)
                 .chain(passed)
                 .max(),
-            last: history::newest(&all, Some(&RunningServer::of(&backups.store))).cloned(),
+            last: history::newest(&all, Some(&running)).cloned(),
             archives_to,
             archived_until,
             failure,
@@ -171,11 +191,13 @@ impl BackupRequest {
                 let existing = folder::existing(&dir, &folder::cluster_of(seen.state.view()))?;
 
                 if existing.is_empty() {
-                    crate::destination::probe(&dir)?;
+                    destination::probe(&dir)?;
                 }
 
                 let lineage = writer::lineage(store, &existing)?;
-                let backup = Backup::begin(&dir, &seen, &RunningServer::of(store).server, lineage)?;
+                let server = RunningServer::of(store).server;
+                let encryption = BackupEncryption::of(&backups.keyring, &seen.state);
+                let backup = Backup::begin(&dir, &seen, &server, lineage, encryption.as_ref())?;
                 backup.save()?;
                 default_directory::record(data, &dir);
 
@@ -212,6 +234,16 @@ impl BackupRequest {
     }
 }
 
+/// The time of the scheduled backup that follows the last one of a server without its archive.
+fn shortened_to(backups: &[Backup], server: &str) -> Option<Timestamp> {
+    let own: Vec<_> = backups
+        .iter()
+        .filter(|one| one.scheduled && one.server == server)
+        .collect();
+    let last = own.iter().rposition(|one| one.is_archive_removed)?;
+    own.get(last + 1).map(|next| next.time)
+}
+
 fn save_images(
     backups: &BackupRunner,
     dir: PathBuf,
@@ -235,7 +267,7 @@ fn save_images(
 
     let view = backup
         .as_ref()
-        .map(|backup| backup.load(RestoreTarget::Latest))
+        .map(|backup| backup.load(RestoreTarget::Latest, Some(&BackupKeyring::new(keyring))))
         .transpose()?;
 
     let records =

@@ -28,6 +28,7 @@ use self::foreign::ForeignState;
 use crate::batches::{self, WrittenKeys};
 use crate::earlier::{EarlierSearch, EarlierState};
 use crate::images::ImageKey;
+use crate::keys::BackupKeyring;
 use crate::progress::ProgressSink;
 use crate::schedule::{BackupRunner, BackupSchedule};
 use crate::selection::{RestoreEffect, RestoreSelection, RestoreSources, RestoreStates, SelectionPlan, open};
@@ -70,11 +71,12 @@ impl<'a> ObjectRestore<'a> {
 
         let search = EarlierSearch {
             from: request.from.as_deref(),
-            default: default.as_deref(),
+            default: default.as_deref().or(backups.local_directory.as_deref()),
             at: request.at,
             selection: &selection,
             other_cluster: None,
             lineage: backups.last_step().backup.and_then(|backup| backup.history),
+            keys: &Arc::new(BackupKeyring::new(&keyring)),
             progress,
         };
 
@@ -228,6 +230,7 @@ impl<'a> ObjectRestore<'a> {
             foreign.complete(&mut plan, &self.selection, states.now);
         }
 
+        plan.warnings.extend(self.earlier.warning.clone());
         Ok(plan)
     }
 

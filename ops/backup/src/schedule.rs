@@ -2,11 +2,14 @@
 //!
 //! A published state contains only committed writes, so its changes are archived also without a quorum. A backup also claims
 //! that the state was current at its time, so it is made only from a state that a quorum has confirmed.
+//!
+//! Without a schedule, an installed server backs up its objects beside its data. That helps if its store is damaged.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
+use access::seal::Keyring;
 use api_objects::images::PushedImageRecord;
 use apiserver::stored::own_config_map;
 use command::failure::{Failure, FailureCode};
@@ -20,9 +23,10 @@ use tokio_util::sync::CancellationToken;
 
 use crate::destination::KnownDirectory;
 use crate::files::is_url;
-use crate::folder::LoadedState;
+use crate::folder::{LoadedState, cluster_of};
+use crate::format::BackupEncryption;
 use crate::pruning::BackupRetention;
-use crate::writer::{BackupWriter, RETRY};
+use crate::writer::{BackupTarget, BackupWriter, RETRY};
 
 /// The ConfigMap in kube-system whose data is a [`BackupSchedule`].
 pub const CONFIG_MAP: &str = "kontiki-backup";
@@ -32,6 +36,11 @@ pub const EVERY_MIN: SignedDuration = SignedDuration::from_secs(10);
 const FRAME_EVERY: Duration = Duration::from_millis(250);
 /// The same in an object store, where requests are paid for.
 const UPLOAD_EVERY: Duration = Duration::from_secs(1);
+/// The same without a schedule, where each frame is a further sync on the disk of the store.
+const LOCAL_FRAME_EVERY: Duration = Duration::from_secs(2);
+/// The interval and the kept time of the backups without a schedule.
+const LOCAL_EVERY: SignedDuration = SignedDuration::from_hours(12);
+const LOCAL_KEEP: SignedDuration = SignedDuration::from_hours(48);
 /// How long a frame waits for the confirmation of the quorum. A later one counts in the next step.
 const CONFIRMATION_WAIT: Duration = Duration::from_millis(50);
 
@@ -88,6 +97,10 @@ pub struct BackupRunner {
     pub store: Store,
     /// Everything that reads or writes the directory of the schedule asks it first.
     pub known: KnownDirectory,
+    /// The encryption keys of the server.
+    pub keyring: Arc<Keyring>,
+    /// Where the server backs up its objects while the cluster has no schedule.
+    pub local_directory: Option<PathBuf>,
     last_step: Arc<Mutex<LastScheduledRun>>,
     images_failure: Arc<Mutex<Option<Failure>>>,
     verification: Arc<Mutex<Option<BackupVerification>>>,
@@ -106,6 +119,8 @@ pub struct LastScheduledRun {
     pub failure: Option<Failure>,
     /// The backup whose archive is being written.
     pub backup: Option<crate::folder::Backup>,
+    /// Why old backups cannot be removed.
+    pub removal_failure: Option<Failure>,
 }
 
 /// The question to the quorum whether this server is up to date. It yields when it was asked, and the state after the answer.
@@ -208,12 +223,19 @@ impl BackupVerification {
 
 impl BackupRunner {
     /// Writes nothing until [`Self::run`] is polled.
-    pub fn new(store: Store, known: KnownDirectory) -> Self {
+    pub fn new(
+        store: Store,
+        known: KnownDirectory,
+        keyring: Arc<Keyring>,
+        local_directory: Option<PathBuf>,
+    ) -> Self {
         let (images_failure, verification, image_saver) = Default::default();
 
         Self {
             store,
             known,
+            keyring,
+            local_directory,
             last_step: Arc::default(),
             images_failure,
             verification,
@@ -224,6 +246,12 @@ impl BackupRunner {
     /// What the schedule has last done or failed to do.
     pub fn last_step(&self) -> LastScheduledRun {
         self.last_step.lock().expect("no holder panics").clone()
+    }
+
+    /// Whether the server encrypts its backups with a key that no exported file is known to have.
+    pub fn lacks_export(&self) -> bool {
+        let state = self.store.frozen();
+        BackupEncryption::of(&self.keyring, &state).is_some_and(|used| !used.key.is_exported(state.view()))
     }
 
     /// Why the schedule cannot save the pushed images.
@@ -248,7 +276,7 @@ impl BackupRunner {
 
     /// Follows the schedule. After `stop`, it writes a last frame.
     pub async fn run(&self, stop: CancellationToken) {
-        let mut writer = None;
+        let mut writer: Option<BackupWriter> = None;
         let mut confirmation = QuorumCheck::default();
         let mut is_last = false;
 
@@ -256,9 +284,16 @@ impl BackupRunner {
             let began = Instant::now();
             let view = self.store.view();
             let schedule = BackupSchedule::of(&view);
+            let is_unscheduled = matches!(schedule, Ok(None));
+            let schedule = schedule.map(|schedule| schedule.or_else(|| self.local_schedule(&view)));
             let seen = view.revision();
             drop(view);
-            let is_scheduled = !matches!(schedule, Ok(None));
+            let is_idle = is_unscheduled && self.local_directory.is_none();
+
+            // The user has turned the schedule off.
+            if is_unscheduled && writer.take_if(|writer| !writer.target.is_local).is_some() {
+                self.known.forget();
+            }
 
             let (step, pause) = match schedule {
                 Ok(Some(schedule)) if self.store.is_sound() => {
@@ -268,13 +303,21 @@ impl BackupRunner {
                         confirmation.take(&self.store).await
                     };
 
-                    self.step(schedule, &mut writer, confirmed, is_last).await
+                    let target = if is_unscheduled {
+                        BackupTarget::local(schedule.directory)
+                    } else {
+                        BackupTarget::scheduled(schedule.directory, self.known.clone())
+                    };
+
+                    let retention = BackupRetention {
+                        every: schedule.every,
+                        keep: schedule.keep,
+                    };
+
+                    self.step(target, retention, &mut writer, confirmed, is_last)
+                        .await
                 }
                 other => {
-                    if !is_scheduled && writer.is_some() {
-                        self.known.forget();
-                    }
-
                     writer = None;
                     confirmation = QuorumCheck::default();
                     let archived_until = self.last_step().archived_until.filter(|_| other.is_err());
@@ -301,7 +344,7 @@ impl BackupRunner {
             }
 
             let waiting = async {
-                if is_scheduled || !self.has_changed(seen).await {
+                if !is_idle || !self.has_changed(seen).await {
                     tokio::time::sleep_until(began + pause).await;
                 }
             };
@@ -310,28 +353,42 @@ impl BackupRunner {
         }
     }
 
+    /// A backup from before the cluster has its id would look like that of another cluster.
+    fn local_schedule(&self, view: &View) -> Option<BackupSchedule> {
+        if is_copy(view) || cluster_of(view).is_empty() {
+            return None;
+        }
+
+        Some(BackupSchedule {
+            directory: self.local_directory.clone()?,
+            every: LOCAL_EVERY,
+            keep: LOCAL_KEEP,
+            verify_every: None,
+        })
+    }
+
     /// Returns the result, and the time from the beginning of this step to the next one.
     async fn step(
         &self,
-        BackupSchedule {
-            directory,
-            every,
-            keep,
-            ..
-        }: BackupSchedule,
+        target: BackupTarget,
+        retention: BackupRetention,
         writer: &mut Option<BackupWriter>,
         confirmed: Option<(Timestamp, LoadedState)>,
         is_last: bool,
     ) -> (LastScheduledRun, Duration) {
         let (asked, confirmed) = confirmed.unzip();
         let before = self.last_step().archived_until;
-        let kept = writer.take().filter(|writer| writer.directory == directory);
+        let directory = target.directory.clone();
+        let is_local = target.is_local;
 
-        let mut working = kept
-            .unwrap_or_else(|| BackupWriter::new(self.store.clone(), directory.clone(), self.known.clone()));
+        let kept = writer
+            .take()
+            .filter(|writer| writer.target.directory == directory && writer.target.is_local == is_local);
+        let mut working =
+            kept.unwrap_or_else(|| BackupWriter::new(self.store.clone(), self.keyring.clone(), target));
 
         let stepping = tasks::spawn_blocking(move || {
-            let archived = working.step(BackupRetention { every, keep }, confirmed, is_last);
+            let archived = working.step(retention, confirmed, is_last);
             (working, archived)
         });
 
@@ -346,6 +403,7 @@ impl BackupRunner {
         let pause = match &archived {
             Err(_) => RETRY,
             Ok(_) if is_url(&directory) => UPLOAD_EVERY,
+            Ok(_) if is_local => LOCAL_FRAME_EVERY,
             Ok(_) => FRAME_EVERY,
         };
 
@@ -356,6 +414,7 @@ impl BackupRunner {
             archived_until: asked.filter(|_| is_archived).or(before),
             failure: archived.err().or_else(|| writer.as_ref()?.failure()),
             backup: writer.as_ref().and_then(BackupWriter::backup),
+            removal_failure: writer.as_ref().and_then(BackupWriter::removal_failure),
         };
 
         (step, pause)

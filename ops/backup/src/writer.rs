@@ -2,23 +2,31 @@
 //!
 //! Another thread writes the snapshot of a new backup, and the previous archive continues meanwhile. The new backup appears
 //! with all frames since its snapshot, so the last backup of a server always reaches furthest. An archive keeps the form
-//! of hash that its snapshot has, also after the feature level was raised.
+//! of hash that its snapshot has, also after the feature level was raised. The same holds for its format and its key.
 
+use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use access::seal::Keyring;
 use command::failure::{Failure, FailureCode, FailureContext as _};
 use jiff::Timestamp;
 use raft_store::backup::FrozenState;
 use raft_store::{HashForm, Revision, StateHash, Store};
 
+use crate::budget::{ARCHIVES_BYTES_MAX, ArchiveBudget, LOCAL_ARCHIVES_BYTES_MAX};
 use crate::destination::{self, DamageNotes, KnownDirectory};
 use crate::files::{ArchiveSink, is_url};
 use crate::folder::{self, ArchivePosition, Backup, BackupLineage, LoadedState, failed};
+use crate::format::{self, BackupEncryption};
+use crate::free_space::{BackupContent, check_room};
 use crate::history::{self, BackupHistory, RunningServer};
+use crate::keys::BackupKey;
 use crate::moment::RestoreTarget;
 use crate::pruning::{self, BackupRetention};
+use crate::tree::file_system;
 
 /// The pause after a failure.
 pub(crate) const RETRY: Duration = Duration::from_secs(5);
@@ -35,21 +43,42 @@ type ArchivedStateId = (Revision, StateHash);
 
 pub(crate) struct BackupWriter {
     store: Store,
-    pub(crate) directory: PathBuf,
-    known: KnownDirectory,
+    keyring: Arc<Keyring>,
+    pub(crate) target: BackupTarget,
     open: Option<OpenArchive>,
     pending: Option<PendingBackup>,
     /// Why and when the last new backup has failed.
     failed: Option<(Failure, Instant)>,
     /// Why the archive has stopped, until one has all changes again.
     stopped: Option<Failure>,
+    /// Why the last removal of old backups has failed.
+    unremoved: Option<Failure>,
+}
+
+/// Where a writer puts its backups.
+#[derive(Clone)]
+pub(crate) struct BackupTarget {
+    pub(crate) directory: PathBuf,
+    /// Whether it is the directory beside the data of the server, which no schedule names.
+    pub(crate) is_local: bool,
+    known: KnownDirectory,
+    archives_bytes_max: u64,
+}
+
+/// Encodes the frames of one archive.
+struct FrameEncoder {
+    /// The name of its backup.
+    name: String,
+    form: HashForm,
+    key: Option<BackupKey>,
 }
 
 /// The archive that is being written.
 struct OpenArchive {
     backup: Backup,
     archive: ArchiveSink,
-    form: HashForm,
+    encoder: FrameEncoder,
+    budget: ArchiveBudget,
     end: ArchivedStateId,
     /// A frame whose upload has failed.
     unsent: Option<(Vec<u8>, ArchivedStateId)>,
@@ -63,22 +92,54 @@ struct OpenArchive {
 
 /// A backup whose snapshot is being written, and the frames since.
 struct PendingBackup {
-    snapshot: JoinHandle<Result<Backup, Failure>>,
+    snapshot: JoinHandle<Result<WrittenSnapshot, Failure>>,
     frames: Vec<u8>,
-    form: HashForm,
+    encoder: FrameEncoder,
     end: ArchivedStateId,
 }
 
+struct WrittenSnapshot {
+    backup: Backup,
+    /// Why old backups were not removed before.
+    unremoved: Option<Failure>,
+}
+
+impl BackupTarget {
+    pub(crate) fn scheduled(directory: PathBuf, known: KnownDirectory) -> Self {
+        Self {
+            directory,
+            is_local: false,
+            known,
+            archives_bytes_max: ARCHIVES_BYTES_MAX,
+        }
+    }
+
+    /// The server does not start without the disk of its data, so this directory needs no record.
+    pub(crate) fn local(directory: PathBuf) -> Self {
+        Self {
+            directory,
+            is_local: true,
+            known: KnownDirectory::default(),
+            archives_bytes_max: LOCAL_ARCHIVES_BYTES_MAX,
+        }
+    }
+
+    fn budget(&self) -> ArchiveBudget {
+        ArchiveBudget::of(&self.directory, self.archives_bytes_max)
+    }
+}
+
 impl BackupWriter {
-    pub(crate) fn new(store: Store, directory: PathBuf, known: KnownDirectory) -> Self {
+    pub(crate) fn new(store: Store, keyring: Arc<Keyring>, target: BackupTarget) -> Self {
         Self {
             store,
-            directory,
-            known,
+            keyring,
+            target,
             open: None,
             pending: None,
             failed: None,
             stopped: None,
+            unremoved: None,
         }
     }
 
@@ -88,6 +149,14 @@ impl BackupWriter {
             Some((failure, _)) => Some(failure.clone()),
             None => self.stopped.clone(),
         }
+    }
+
+    /// Why the destination keeps what is no longer needed.
+    pub(crate) fn removal_failure(&self) -> Option<Failure> {
+        self.unremoved.clone().or_else(|| {
+            let open = self.open.as_ref()?;
+            Some(failed(&open.backup.archive(), open.archive.removal_error()?))
+        })
     }
 
     /// The backup whose archive is being written.
@@ -121,18 +190,24 @@ impl BackupWriter {
             time: Timestamp::now(),
         };
 
-        let mut archived = self.append(&present);
+        let mut archived = self.append(&present, retention);
 
         if let Some(open) = &mut self.open {
-            open.check_if_due(&self.directory);
+            open.check_if_due(&self.target.directory);
         }
 
         if let Some(confirmed) = confirmed
             && self.is_backup_due(retention, &present)
             && self.claim_directory()
         {
-            let pending =
-                PendingBackup::begin(self.store.clone(), self.directory.clone(), retention, confirmed)?;
+            let encryption = BackupEncryption::of(&self.keyring, &confirmed.state);
+            let pending = PendingBackup::begin(
+                self.store.clone(),
+                self.target.clone(),
+                retention,
+                encryption,
+                confirmed,
+            )?;
             self.pending = Some(pending);
         }
 
@@ -142,9 +217,10 @@ impl BackupWriter {
 
         // The new backup replaces the open one only when it has its snapshot and all frames since.
         if let Some(pending) = self.pending.take_if(|pending| is_last || pending.should_finish()) {
-            match pending.finish() {
-                Ok(open) => {
-                    let present_end = end_of(&present.state.hashed_in(open.form));
+            match pending.finish(&self.target) {
+                Ok((open, unremoved)) => {
+                    let present_end = end_of(&present.state.hashed_in(open.encoder.form));
+                    self.unremoved = unremoved;
                     archived = Ok(open.end == present_end);
                     self.open = Some(open);
                     self.failed = None;
@@ -175,12 +251,20 @@ impl BackupWriter {
 
         // The clock may have been set back.
         let age = present.time.duration_since(open.backup.time).abs();
-        open.is_damaged || open.form != present.state.form() || age >= retention.every
+        let is_full = open.bytes >= open.budget.share(&open.backup);
+        let key = self.key(&present.state);
+        let is_outdated = open.encoder.form != present.state.form() || !has_key(&open.backup, key.as_ref());
+
+        open.is_damaged || is_full || is_outdated || age >= retention.every
+    }
+
+    fn key(&self, state: &FrozenState) -> Option<BackupKey> {
+        BackupEncryption::of(&self.keyring, state).map(|encryption| encryption.key)
     }
 
     /// Whether files may be created in the directory. An archive needs no such check, because it fails without its file.
     fn claim_directory(&mut self) -> bool {
-        if let Err(failure) = self.known.claim(&self.directory) {
+        if let Err(failure) = self.target.known.claim(&self.target.directory) {
             self.failed = Some((failure, Instant::now()));
             return false;
         }
@@ -188,21 +272,30 @@ impl BackupWriter {
         true
     }
 
-    fn append(&mut self, present: &LoadedState) -> Result<bool, Failure> {
+    fn append(&mut self, present: &LoadedState, retention: BackupRetention) -> Result<bool, Failure> {
         let Some(open) = &mut self.open else {
             return Ok(false);
         };
 
         let appended = open.append(present);
+        let is_full = appended
+            .as_ref()
+            .is_err_and(|error| error.kind() == ErrorKind::StorageFull);
+        let appended = appended.map_err(|error| failed(&open.backup.archive(), &error));
 
         let can_continue = match &appended {
             Ok(is_complete) => *is_complete,
             // An upload can be repeated. A file may now end inside a frame, which `resumed` cuts off.
-            Err(_) => is_url(&self.directory),
+            Err(_) => is_url(&self.target.directory) && !is_full,
         };
 
         if !can_continue {
             self.open = None;
+        }
+
+        // The thread of a new backup does the same.
+        if is_full && self.pending.is_none() {
+            self.unremoved = make_room(&self.store, &self.target, retention).err();
         }
 
         appended
@@ -219,17 +312,23 @@ impl BackupWriter {
     /// Continues this server's last archive after its last whole frame.
     fn resumed(&self) -> Option<OpenArchive> {
         let running = RunningServer::of(&self.store);
-        let backups = folder::existing(&self.directory, &running.cluster).ok()?;
+        let backups = folder::existing(&self.target.directory, &running.cluster).ok()?;
         let histories = BackupHistory::all(&backups);
         let own_history = BackupHistory::own(&histories, &running)?;
         let backup = *own_history.scheduled_by(&running.server).last()?;
+        let state = self.store.frozen();
+        let key = self.key(&state);
+
+        // Every writer of the destination can describe a backup without a key, and would get the changes in plain text.
+        if !has_key(backup, key.as_ref()) || backup.is_archive_removed {
+            return None;
+        }
 
         let position = backup
             .reach(RestoreTarget::Latest)
             .and_then(ArchivePosition::whole)
             .ok()?;
         let revision = Revision(position.revision);
-        let state = self.store.frozen();
 
         let form = if position.hash.len() == SHA256_DIGITS {
             HashForm::Sha256
@@ -244,12 +343,17 @@ impl BackupWriter {
             return None;
         }
 
-        let archive = ArchiveSink::resume(&backup.archive(), position.bytes).ok()?;
+        let archive = ArchiveSink::resume(&backup.archive(), position.bytes, backup.archive_format()).ok()?;
 
         Some(OpenArchive {
             backup: backup.clone(),
             archive,
-            form,
+            encoder: FrameEncoder {
+                name: backup.name.clone(),
+                form,
+                key,
+            },
+            budget: self.target.budget(),
             end: (revision, hash),
             unsent: None,
             bytes: position.bytes,
@@ -263,27 +367,42 @@ impl Drop for BackupWriter {
     /// Removes a snapshot that will get no description.
     fn drop(&mut self) {
         if let Some(PendingBackup { snapshot, .. }) = self.pending.take() {
-            std::thread::spawn(move || snapshot.join().ok()?.ok()?.remove().ok());
+            std::thread::spawn(move || snapshot.join().ok()?.ok()?.backup.remove().ok());
         }
     }
 }
 
 impl OpenArchive {
     /// Returns false if the history does not lead from the end of the archive to this state.
-    fn append(&mut self, present: &LoadedState) -> Result<bool, Failure> {
+    fn append(&mut self, present: &LoadedState) -> io::Result<bool> {
         self.send()?;
-        let present = &hashed_in(present, self.form);
+        let present = &hashed_in(present, self.encoder.form);
 
         if self.end != end_of(&present.state) {
-            let Some(frame) = frame(present, self.end) else {
+            let Some(frame) = self.encoder.frame(present, self.end) else {
                 return Ok(false);
             };
 
+            self.check_room(frame.len() as u64)?;
             self.unsent = Some((frame, end_of(&present.state)));
             self.send()?;
         }
 
         Ok(true)
+    }
+
+    fn check_room(&self, bytes: u64) -> io::Result<()> {
+        if self.bytes > self.budget.archive_bytes_max(&self.backup) {
+            return Err(io::Error::new(
+                ErrorKind::StorageFull,
+                "the archive has reached its limit, and waits for a new backup",
+            ));
+        }
+
+        match file_system(&self.backup.archive())? {
+            Some(disk) => check_room(&disk, bytes, BackupContent::Objects),
+            None => Ok(()),
+        }
     }
 
     fn check_if_due(&mut self, directory: &Path) {
@@ -312,11 +431,9 @@ impl OpenArchive {
         }
     }
 
-    fn send(&mut self) -> Result<(), Failure> {
+    fn send(&mut self) -> io::Result<()> {
         if let Some((frame, end)) = &self.unsent {
-            self.archive
-                .append(frame)
-                .map_err(|error| failed(&self.backup.archive(), &error))?;
+            self.archive.append(frame)?;
 
             self.end = *end;
             self.bytes += frame.len() as u64;
@@ -330,13 +447,30 @@ impl OpenArchive {
 impl PendingBackup {
     fn begin(
         store: Store,
-        directory: PathBuf,
+        target: BackupTarget,
         retention: BackupRetention,
+        encryption: Option<BackupEncryption>,
         confirmed: LoadedState,
     ) -> Result<Self, Failure> {
-        let form = confirmed.state.form();
+        let running = RunningServer::of(&store);
+
+        let encoder = FrameEncoder {
+            name: Backup::name_at(confirmed.time, &running.server),
+            form: confirmed.state.form(),
+            key: encryption.as_ref().map(|encryption| encryption.key.clone()),
+        };
+
         let end = end_of(&confirmed.state);
-        let writing = move || snapshot(&store, &directory, retention, &confirmed);
+        let writing = move || {
+            snapshot(
+                &store,
+                &running,
+                &target,
+                retention,
+                encryption.as_ref(),
+                &confirmed,
+            )
+        };
 
         let snapshot = std::thread::Builder::new()
             .name("backup".into())
@@ -346,16 +480,16 @@ impl PendingBackup {
         Ok(Self {
             snapshot,
             frames: Vec::new(),
-            form,
+            encoder,
             end,
         })
     }
 
     fn follow(&mut self, present: &LoadedState) {
-        let present = &hashed_in(present, self.form);
+        let present = &hashed_in(present, self.encoder.form);
 
         if self.end != end_of(&present.state)
-            && let Some(frame) = frame(present, self.end)
+            && let Some(frame) = self.encoder.frame(present, self.end)
         {
             self.frames.extend(frame);
             self.end = end_of(&present.state);
@@ -367,8 +501,9 @@ impl PendingBackup {
         self.snapshot.is_finished() || self.frames.len() > WAITING_BYTES_MAX
     }
 
-    fn finish(self) -> Result<OpenArchive, Failure> {
-        let backup = self
+    /// Also returns why old backups were not removed.
+    fn finish(self, target: &BackupTarget) -> Result<(OpenArchive, Option<Failure>), Failure> {
+        let WrittenSnapshot { backup, unremoved } = self
             .snapshot
             .join()
             .map_err(|_| Failure::new(FailureCode::Other, "the backup was interrupted"))??;
@@ -394,23 +529,44 @@ impl PendingBackup {
             "wrote a backup"
         );
 
-        Ok(OpenArchive {
+        let open = OpenArchive {
             backup,
             archive,
-            form: self.form,
+            encoder: self.encoder,
+            budget: target.budget(),
             end: self.end,
             unsent: None,
             bytes: self.frames.len() as u64,
             checked: Some((Instant::now(), 0)),
             is_damaged: false,
-        })
+        };
+
+        Ok((open, unremoved))
     }
+}
+
+impl FrameEncoder {
+    /// The time is rounded up, so that no change seems earlier than it was.
+    fn frame(&self, present: &LoadedState, after: ArchivedStateId) -> Option<Vec<u8>> {
+        let mut frame = present.state.frame(after, present.time.as_millisecond() + 1)?;
+
+        if let Some(key) = &self.key {
+            frame = format::encrypt_frame(frame, &present.state, after.0, key, &self.name);
+        }
+
+        Some(frame.encode())
+    }
+}
+
+fn has_key(backup: &Backup, key: Option<&BackupKey>) -> bool {
+    backup.key.as_deref() == key.map(BackupKey::id)
 }
 
 /// The description comes last, because readers find a backup by it.
 fn publish(backup: &Backup, frames: &[u8]) -> Result<ArchiveSink, Failure> {
     let path = backup.archive();
-    let archive = ArchiveSink::create(&path, frames).map_err(|error| failed(&path, &error))?;
+    let archive =
+        ArchiveSink::create(&path, frames, backup.archive_format()).map_err(|error| failed(&path, &error))?;
     backup.save()?;
     Ok(archive)
 }
@@ -418,11 +574,13 @@ fn publish(backup: &Backup, frames: &[u8]) -> Result<ArchiveSink, Failure> {
 /// Makes room, and writes the snapshot of a scheduled backup.
 fn snapshot(
     store: &Store,
-    directory: &Path,
+    running: &RunningServer,
+    target: &BackupTarget,
     retention: BackupRetention,
+    encryption: Option<&BackupEncryption>,
     confirmed: &LoadedState,
-) -> Result<Backup, Failure> {
-    let running = RunningServer::of(store);
+) -> Result<WrittenSnapshot, Failure> {
+    let directory = &target.directory;
     let backups = folder::existing(directory, &running.cluster)?;
 
     if backups.is_empty() {
@@ -438,8 +596,10 @@ fn snapshot(
         .map(|member| member.id.to_string())
         .collect();
 
+    let mut unremoved = None;
+
     // A history that begins with this backup has nothing to replace the others with.
-    if let Some(own) = BackupHistory::own(&histories, &running)
+    if let Some(own) = BackupHistory::own(&histories, running)
         && own.rewinds() == lineage.rewinds
     {
         let server_backups = pruning::ServerBackups {
@@ -451,12 +611,32 @@ fn snapshot(
 
         let expired = server_backups.expired(retention, confirmed.time, &Backup::reach);
 
-        if let Err(failure) = expired.and_then(|expired| expired.into_iter().try_for_each(Backup::remove)) {
-            tracing::warn!(%failure, "cannot remove an old backup");
-        }
+        let removed = expired.and_then(|expired| expired.into_iter().try_for_each(Backup::remove));
+        unremoved = removed.and(make_room(store, target, retention)).err();
     }
 
-    Backup::begin(directory, confirmed, &running.server, lineage)
+    if let Some(failure) = &unremoved {
+        tracing::warn!(%failure, "cannot remove an old backup");
+    }
+
+    let backup = Backup::begin(directory, confirmed, &running.server, lineage, encryption)?;
+    Ok(WrittenSnapshot { backup, unremoved })
+}
+
+/// Gives up the oldest archives of this server, if they leave no room for a further one.
+fn make_room(store: &Store, target: &BackupTarget, retention: BackupRetention) -> Result<(), Failure> {
+    let running = RunningServer::of(store);
+    let backups = folder::existing(&target.directory, &running.cluster)?;
+    let histories = BackupHistory::all(&backups);
+
+    let Some(history) = BackupHistory::own(&histories, &running) else {
+        return Ok(());
+    };
+
+    let own = history.scheduled_by(&running.server);
+    target
+        .budget()
+        .make_room(&target.directory, &own, retention.every)
 }
 
 /// The history of a new backup of this server, which a quorum has confirmed since its start.
@@ -489,233 +669,5 @@ fn end_of(state: &FrozenState) -> ArchivedStateId {
     (state.view().revision(), state.view().hash())
 }
 
-/// The time is rounded up, so that no change seems earlier than it was.
-fn frame(present: &LoadedState, after: ArchivedStateId) -> Option<Vec<u8>> {
-    present
-        .state
-        .frame(after, present.time.as_millisecond() + 1)
-        .map(|frame| frame.encode())
-}
-
 #[cfg(test)]
-mod tests {
-    use jiff::SignedDuration;
-    use nix::sys::stat::Mode;
-    use raft_store::{Env, Key, StoreOptions, StoredObject, Transaction, WriteOperation};
-
-    use super::*;
-
-    async fn write(store: &Store) -> u64 {
-        let object = StoredObject {
-            key: Key::new("configmaps", "default", "one"),
-            uid: "1".into(),
-            version: "v1".into(),
-            sealing: None,
-            labels: Vec::new(),
-            attributes: Vec::new(),
-            owners: Vec::new(),
-            metadata: 0..0,
-            revision_at: 0,
-            bytes: "{}".into(),
-        };
-
-        store
-            .propose(Transaction {
-                operations: vec![WriteOperation::Put(object)],
-                ..Transaction::default()
-            })
-            .await
-            .unwrap();
-
-        store.revision().0
-    }
-
-    /// Each backup seems to be from 1970, so the next one is due at once.
-    fn step(writer: &mut BackupWriter, has_quorum: bool, is_last: bool) -> Result<bool, Failure> {
-        let time = Timestamp::from_second(writer.store.revision().0 as i64).unwrap();
-
-        let confirmed = has_quorum.then(|| LoadedState {
-            state: writer.store.frozen(),
-            time,
-        });
-
-        writer.step(
-            BackupRetention {
-                every: SignedDuration::from_secs(10),
-                keep: SignedDuration::MAX,
-            },
-            confirmed,
-            is_last,
-        )
-    }
-
-    #[tokio::test]
-    async fn no_revision_is_missing_when_the_form_of_the_hash_changes() {
-        let store = Store::open(StoreOptions::in_memory(), Env::system())
-            .await
-            .unwrap();
-
-        let dir = std::env::temp_dir().join(format!("kontiki-writer-forms-{}", std::process::id()));
-        let first = write(&store).await;
-
-        assert!(
-            step(
-                &mut BackupWriter::new(store.clone(), dir.clone(), KnownDirectory::default()),
-                true,
-                true
-            )
-            .unwrap()
-        );
-
-        write(&store).await;
-        assert_eq!(store.frozen().form(), HashForm::Sha256);
-        store.raise_feature_level().await.unwrap();
-        write(&store).await;
-
-        // Also a writer that starts after the change continues the archive.
-        let mut writer = BackupWriter::new(store.clone(), dir.clone(), KnownDirectory::default());
-        writer.open = writer.resumed();
-        assert!(step(&mut writer, false, true).unwrap());
-        let last = write(&store).await;
-
-        let confirmed = LoadedState {
-            state: store.frozen(),
-            time: Timestamp::now(),
-        };
-
-        let never = BackupRetention {
-            every: SignedDuration::MAX,
-            keep: SignedDuration::MAX,
-        };
-
-        assert!(writer.step(never, Some(confirmed), true).unwrap());
-
-        let [old, new] = &folder::list(&dir).unwrap()[..] else {
-            panic!("no new backup has begun")
-        };
-
-        for revision in first..=last {
-            assert_eq!(
-                old.load(RestoreTarget::Revision(revision))
-                    .unwrap()
-                    .state
-                    .view()
-                    .revision()
-                    .0,
-                revision
-            );
-        }
-
-        assert_eq!(
-            new.load(RestoreTarget::Latest).unwrap().state.form(),
-            HashForm::Xxh3
-        );
-
-        std::fs::remove_dir_all(&dir).unwrap();
-    }
-
-    /// The archive used to go on until the next backup was due, although none of its frames could be restored.
-    #[tokio::test]
-    async fn a_new_backup_follows_damage_to_the_open_one() {
-        let store = Store::open(StoreOptions::in_memory(), Env::system())
-            .await
-            .unwrap();
-
-        let never = BackupRetention {
-            every: SignedDuration::MAX,
-            keep: SignedDuration::MAX,
-        };
-
-        let step = |writer: &mut BackupWriter| {
-            let confirmed = LoadedState {
-                state: store.frozen(),
-                time: Timestamp::from_second(store.revision().0 as i64).unwrap(),
-            };
-
-            if let Some(open) = &mut writer.open {
-                open.checked = None;
-            }
-
-            assert!(writer.step(never, Some(confirmed), true).unwrap());
-            writer.backup().unwrap()
-        };
-
-        for damaged in ["nothing", "json", "snapshot", "archive", "verification"] {
-            let dir = tempfile::tempdir().unwrap();
-            let mut writer = BackupWriter::new(store.clone(), dir.path().into(), KnownDirectory::default());
-            step(&mut writer);
-            write(&store).await;
-            let first = step(&mut writer);
-
-            match damaged {
-                "nothing" => {}
-                "verification" => {
-                    let failure = Failure::new(FailureCode::Damaged, "a flipped bit");
-                    let notes = DamageNotes::new(dir.path(), &first.cluster);
-                    notes.record(destination::VerifiedPart::Objects, &first, Some(&failure));
-                }
-                extension => std::fs::write(first.archive().with_extension(extension), "x").unwrap(),
-            }
-
-            let revision = write(&store).await;
-            let last = step(&mut writer);
-            let loaded = last.load(RestoreTarget::Latest).unwrap();
-
-            assert_eq!(last.name == first.name, damaged == "nothing", "{damaged}");
-            assert_eq!(loaded.state.view().revision().0, revision);
-        }
-    }
-
-    #[tokio::test]
-    async fn the_archive_continues_without_a_quorum_and_while_a_snapshot_is_written() {
-        let store = Store::open(StoreOptions::in_memory(), Env::system())
-            .await
-            .unwrap();
-
-        let dir = std::env::temp_dir().join(format!("kontiki-writer-{}", std::process::id()));
-
-        let end = |backup: &Backup| {
-            backup
-                .load(RestoreTarget::Latest)
-                .unwrap()
-                .state
-                .view()
-                .revision()
-                .0
-        };
-
-        let mut writer = BackupWriter::new(store.clone(), dir.clone(), KnownDirectory::default());
-        assert!(!step(&mut writer, false, true).unwrap() && !dir.exists());
-        assert!(step(&mut writer, true, true).unwrap());
-        let revision = write(&store).await;
-        assert!(step(&mut writer, false, true).unwrap());
-
-        let [first] = &folder::list(&dir).unwrap()[..] else {
-            panic!("a backup without a quorum")
-        };
-
-        assert_eq!(end(first), revision);
-
-        // The next backup waits while it lists the directory.
-        let pipe = dir.join("slow.json");
-        nix::unistd::mkfifo(&pipe, Mode::S_IRWXU).unwrap();
-        std::fs::write(pipe.with_extension("snapshot"), "").unwrap();
-        assert!(step(&mut writer, true, false).unwrap());
-        let revision = write(&store).await;
-        assert!(step(&mut writer, true, false).unwrap());
-        assert_eq!(end(first), revision);
-        std::fs::write(&pipe, "").unwrap();
-        std::fs::remove_file(&pipe).unwrap();
-        assert!(step(&mut writer, false, true).unwrap());
-        let second = folder::list(&dir).unwrap().pop().unwrap();
-        assert_eq!((second.revision, end(&second)), (revision - 1, revision));
-
-        // A failure is reported until an archive has the changes.
-        std::fs::remove_dir_all(&dir).unwrap();
-        write(&store).await;
-        assert!(step(&mut writer, false, false).is_err());
-        assert!(!step(&mut writer, false, false).unwrap() && writer.failure().is_some());
-        assert!(step(&mut writer, true, true).unwrap() && writer.failure().is_none());
-        std::fs::remove_dir_all(&dir).unwrap();
-    }
-}
+mod tests;

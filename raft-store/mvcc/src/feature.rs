@@ -41,11 +41,13 @@ pub enum Feature {
     /// A setting that is not stored has the same default in every cluster. An earlier server would use its own default, so a
     /// cluster stores the values that its applications depend on before it gets this level.
     UniformDefaults,
+    /// Backups of format 2, which are compressed and encrypted. An earlier server would take them for damaged ones.
+    EncryptedBackups,
 }
 
 impl Feature {
     /// Every feature.
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 11] = [
         Self::LeveledSnapshots,
         Self::AccessSettings,
         Self::IngressAnnotations,
@@ -56,6 +58,7 @@ impl Feature {
         Self::Preview,
         Self::LaterSettings,
         Self::UniformDefaults,
+        Self::EncryptedBackups,
     ];
 
     /// The lowest level at which the feature may be used.
@@ -67,7 +70,7 @@ impl Feature {
             Self::Datasets | Self::CompactState | Self::Witnesses | Self::Images => 4,
             Self::Preview => 5,
             Self::LaterSettings => 6,
-            Self::UniformDefaults => 7,
+            Self::UniformDefaults | Self::EncryptedBackups => 7,
         }
     }
 }

@@ -19,8 +19,9 @@ use mvcc::{
 };
 use prost::Message as _;
 
-use super::convert::damaged;
-use super::recovery::StoppedMember;
+use super::convert::{self, damaged};
+use super::medium::RaftStorage;
+use super::recovery::{StoppedMember, sole_membership};
 use super::snapshot::{self, SnapshotContents};
 use crate::member_id::MemberId;
 
@@ -40,7 +41,8 @@ pub struct ArchiveFrame {
     pub revision: Revision,
     /// Its hash.
     pub hash: StateHash,
-    body: Bytes,
+    /// The encoded transactions. A backup may store them in another form.
+    pub body: Bytes,
 }
 
 impl FrozenState {
@@ -227,6 +229,26 @@ impl FrozenState {
     /// Creates the store of a new cluster with one member, in a directory that has none. Returns its revision.
     pub fn create_cluster(&self, dir: &Path, id: MemberId) -> io::Result<Revision> {
         StoppedMember::of_backup(dir, self.contents())?.force_new_cluster(id)
+    }
+
+    /// The storage in memory from which a store with this one member starts. The store shares the objects with this state.
+    pub fn storage_in_memory(&self, id: MemberId) -> io::Result<RaftStorage> {
+        // The storage has no vote, so the first election begins term 1.
+        let position = convert::read_position(proto::store::LogPosition {
+            term: 0,
+            leader: id.0,
+            index: 0,
+        });
+
+        let storage = RaftStorage::in_memory();
+
+        storage.snapshots.save(&SnapshotContents {
+            state: self.without_history().hashed_in(self.form()),
+            last_applied: Some(position),
+            membership: sole_membership(id, String::new(), position)?,
+        })?;
+
+        Ok(storage)
     }
 }
 

@@ -248,22 +248,29 @@ impl StoppedMember {
             .find(|member| member.id == id)
             .map(|member| member.address);
 
-        let peer = RaftNode {
-            address: address.unwrap_or_default(),
-            is_witness: false,
-        };
-
-        let membership = Membership::new(vec![BTreeSet::from([id.0])], BTreeMap::from([(id.0, peer)]))
-            .map_err(|_| damaged("a membership of one member is refused"))?;
-
-        let membership = StoredMembership::new(Some(position), membership);
-
         Ok(SnapshotContents {
             state,
             last_applied: Some(position),
-            membership,
+            membership: sole_membership(id, address.unwrap_or_default(), position)?,
         })
     }
+}
+
+/// The membership of a cluster with one server, as of a position in the log.
+pub(super) fn sole_membership(
+    id: MemberId,
+    address: String,
+    position: LogId,
+) -> io::Result<StoredMembership> {
+    let peer = RaftNode {
+        address,
+        is_witness: false,
+    };
+
+    let membership = Membership::new(vec![BTreeSet::from([id.0])], BTreeMap::from([(id.0, peer)]))
+        .map_err(|_| damaged("a membership of one member is refused"))?;
+
+    Ok(StoredMembership::new(Some(position), membership))
 }
 
 fn lock(core: &Mutex<AppliedState>) -> MutexGuard<'_, AppliedState> {

@@ -11,6 +11,7 @@ use crate::cli::table::safe;
 
 pub(super) fn list(dir: &Path) -> CommandOutput {
     let mut listed = Vec::new();
+    let mut shortened = 0;
     let mut rows = vec![
         [
             "NAME",
@@ -37,6 +38,7 @@ pub(super) fn list(dir: &Path) -> CommandOutput {
         let mut entry = json!(backup);
         entry["until"] = json!(until);
 
+        shortened += usize::from(backup.is_archive_removed);
         listed.push(entry);
         rows.push(row(&backup, reach.as_ref()));
     }
@@ -45,7 +47,7 @@ pub(super) fn list(dir: &Path) -> CommandOutput {
     let name_width = width(0);
     let revisions_width = width(5);
 
-    let lines: Vec<_> = rows
+    let mut lines: Vec<_> = rows
         .iter()
         .map(|[name, from, until, verified, version, revisions, cluster]| {
             format!(
@@ -53,6 +55,12 @@ pub(super) fn list(dir: &Path) -> CommandOutput {
             )
         })
         .collect();
+
+    if shortened > 0 {
+        lines.push(format!(
+            "the archives of {shortened} of these backups were given up to make room; they have only the moment FROM"
+        ));
+    }
 
     Ok((listed.into(), lines.join("\n")))
 }

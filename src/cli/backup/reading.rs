@@ -4,6 +4,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use access::seal::Keyring;
 use command::failure::{Failure, FailureCode, FailureContext as _};
 use command::progress::ProgressReporter;
 use jiff::Timestamp;
@@ -12,7 +13,6 @@ use kontiki_backup::destination::{DamageNotes, VerifiedPart};
 use kontiki_backup::folder::Backup;
 use kontiki_backup::images;
 use kontiki_backup::request::open;
-use kontiki_cluster::keys::file::KeyFile;
 use kontiki_volumes::backups::{
     self, CompletenessCheck, CompletenessReport, RepositoryPassword, VerifiedRepository,
     VolumeBackupDestination, VolumeRepository,
@@ -147,6 +147,7 @@ impl VolumeRepositories<'_> {
         &self,
         backup: &Backup,
         view: &View,
+        keyring: Option<Keyring>,
         progress: &ProgressReporter,
     ) -> CommandOutput {
         let repositories = self.repositories().await?;
@@ -154,23 +155,9 @@ impl VolumeRepositories<'_> {
         let needs_password =
             !repositories.is_empty() || !images::all_records(view, &|object| open(object, None)).is_empty();
 
-        let keyring = match self.keys {
-            Some(keys) => Some(keys.keyring()?),
-            None if !needs_password => None,
-            None => self
-                .connection
-                .server_dir()
-                .and_then(|dir| KeyFile::read(&dir.join("server")))
-                .ok()
-                .map(|file| file.keyring),
-        };
-
         let state = DecryptingView::new(view.clone(), keyring.map(Arc::new));
 
-        let own = self
-            .keys
-            .and_then(ExportedKeys::volume_password)
-            .or_else(|| RepositoryPassword::in_state(&state));
+        let own = RepositoryPassword::in_state(&state).or_else(|| self.keys?.volume_password());
 
         let is_own = own.is_some();
 
@@ -235,6 +222,26 @@ impl VolumeRepositories<'_> {
         );
 
         Ok((json!(checked), text))
+    }
+
+    /// As [`Self::verify`] without the objects. A running cluster may have the password.
+    pub(super) async fn compare_checksums(&self) -> CommandOutput {
+        let repositories = self.repositories().await?;
+        let mut checked = Vec::new();
+
+        let password = if repositories.is_empty() {
+            None
+        } else {
+            self.password().await
+        };
+
+        for repository in repositories {
+            let is_right = opened(&repository, password.as_ref()).await.is_ok();
+            let password = password.as_ref().filter(|_| is_right);
+            checked.push(repository.verify(password, DataSubset::ALL).await?);
+        }
+
+        Ok((json!(checked), described(&checked)))
     }
 
     async fn repositories(&self) -> Result<Vec<VolumeRepository>, Failure> {

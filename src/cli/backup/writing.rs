@@ -11,15 +11,20 @@ use command::progress::ProgressReporter;
 use jiff::SignedDuration;
 use json_tree::{Value, json};
 use kontiki_backup::folder::Backup;
+use kontiki_backup::keys::{self, EXPORTED_ENTRY};
 use kontiki_backup::request::{BackupReport, BackupRequest};
 use kontiki_backup::schedule::SavedImages;
 use kontiki_volumes::backups::{BackupCoverage, RepositoryPassword, VolumeBackupDestination, is_shared};
 
 use super::listing::short_id;
 use super::{CONFIG_MAPS, CommandOutput, PASSWORD_WAIT_MAX};
+use crate::cli::keys::ExportedKeys;
 use crate::cli::member::{ConnectionFlags, OutputFormat};
 use crate::cli::table::safe;
 use crate::cli::volume;
+
+/// Where the advice puts the credentials of a bucket. Every user of a host can read the variables that a unit itself sets.
+const CREDENTIALS: &str = "/etc/kontiki/backup.env";
 
 /// The volumes of a manual backup; by default those that a schedule backs up.
 #[derive(Debug, Args)]
@@ -136,8 +141,9 @@ pub(super) fn with_fix_for_credentials(dir: &Path, failure: Failure) -> Failure 
         .unwrap_or_default();
 
     failure.fix(format!(
-        "the servers write the backups, and do not see the variables of this shell ({}); on each server, run \
-         `sudo systemctl edit kontiki`, add a line Environment=NAME=VALUE for each below [Service], and run \
+        "the servers write the backups, and do not see the variables of this shell ({}); on each server, write a line \
+         NAME=VALUE for each into {CREDENTIALS} with the mode 600, add the line \
+         EnvironmentFile={CREDENTIALS} below [Service] with `sudo systemctl edit kontiki`, and run \
          `sudo systemctl restart kontiki`{otherwise}",
         names.join(", ")
     ))
@@ -260,6 +266,12 @@ pub(super) async fn describe_schedule(
 
     let report: BackupReport = connection.members()?.backups(&BackupRequest::Report).await?;
 
+    if report.is_remote && report.lacks_export {
+        lines.push(
+            "the backups are encrypted; export their keys once: kontiki backup export-keys FILE".to_owned(),
+        );
+    }
+
     if !report.other_clusters.is_empty() {
         let ids: Vec<_> = report.other_clusters.iter().map(|id| short_id(id)).collect();
 
@@ -306,6 +318,37 @@ pub(super) fn password(connection: &ConnectionFlags) -> Option<RepositoryPasswor
     };
 
     run(asking).inspect_err(warn).ok()
+}
+
+/// Tells the cluster which backup key the file has, so that its status stops asking for an export.
+pub(super) fn record_export(connection: &ConnectionFlags, file: &Path) {
+    let recording = async {
+        let key = ExportedKeys::read(file)?.backup_key()?;
+        let data = json!({EXPORTED_ENTRY: key.id()});
+        let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": keys::CONFIG_MAP}, "data": data});
+
+        let client = connection.client()?;
+        let applying = client.apply(
+            &CONFIG_MAPS,
+            ("kube-system", keys::CONFIG_MAP),
+            "kontiki-backup",
+            &object,
+        );
+        let applied = tokio::time::timeout(PASSWORD_WAIT_MAX, applying).await;
+
+        applied
+            .step("the cluster does not answer")?
+            .map(drop)
+            .map_err(|error| controller_runtime::failure::message(&error))
+            .step("the cluster refuses the record")
+    };
+
+    if let Err(failure) = run(recording) {
+        tracing::warn!(
+            failure = failure.summary(),
+            "cannot record the export, so `kontiki status` may ask for it again"
+        );
+    }
 }
 
 /// A line for each kind of volume whose data is left out. `fix` says how to include those that the setting excludes.

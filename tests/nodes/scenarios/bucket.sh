@@ -15,7 +15,7 @@ store=$!
 shows '200' s3 -X PUT -o /dev/null -w '%{http_code}' "$AWS_ENDPOINT/backups"
 shows '200' s3 -X PUT -d ready -o /dev/null -w '%{http_code}' "$AWS_ENDPOINT/backups/ready"
 AWS_SECRET_ACCESS_KEY=wrong cluster restart server-0
-shows '*do not see the variables of this shell (AWS_ACCESS_KEY_ID, *systemctl edit*' ends 1 admin backup schedule $place
+shows '*do not see the variables of this shell (AWS_ACCESS_KEY_ID, *EnvironmentFile=*systemctl edit*' ends 1 admin backup schedule $place
 cluster restart server-0
 
 admin backup schedule $place
@@ -37,6 +37,7 @@ shows '*+ secrets/key*' admin restore secret/key --at "$moment"
 [ "$(key '{.metadata.uid}')" != "$uid" ]
 before=$(objects)
 
+shows '*BackupKeysNotExported*' ends 3 admin status
 admin backup export-keys "$FOLDER/keys"
 elsewhere backup verify --boot --keys keys $place
 shows '*Z  yes *' elsewhere backup list $place

@@ -3,8 +3,8 @@
 
 # keys HOST: prints the state of each key that encrypts objects.
 keys() { admin_on "$1" secrets status | awk '$3 ~ /^(current|old)$/ {print $3}' | xargs; }
-# holds TEXT: prints whether a new backup contains the text.
-holds() { rm -rf copy; admin backup create "$FOLDER/copy" >/dev/null; if grep -rq "$1" copy; then echo yes; else echo no; fi; }
+# encrypted: prints the number of encrypted objects.
+encrypted() { admin secrets status | awk '$3 ~ /^(current|old)$/ {sum += $2} END {print sum}'; }
 values() { kubectl get secrets,configmaps -l test -o 'jsonpath={.items[*].data}'; }
 
 for number in $(seq 200); do
@@ -23,7 +23,7 @@ kubectl create secret generic counter
     kubectl create secret generic "load-$number" --from-literal a=b -o name
 done) >written &
 shows 'secret/*' cat written
-shows '*wrote * objects again*export-keys*' ends 0 admin_on server-1 secrets rotate-key
+shows '*wrote * objects again*also open the later backups*' ends 0 admin_on server-1 secrets rotate-key
 touch enough
 wait $!
 xargs kubectl get <written >/dev/null
@@ -46,10 +46,12 @@ cluster restart server-2
 abandoned=$(tail -n 1 server-0/server/encryption.key | cut -d ' ' -f 1)
 shows "*$abandoned *unfinished*" ends 7 admin secrets prune-keys
 
-[ "$(holds plain-as-day)" = yes ]
+admin backup create "$FOLDER/copy" >/dev/null
+shows '' grep -rl plain-as-day copy
+secrets=$(encrypted)
 "$KONTIKI" config set encrypt-resources=configmaps >/dev/null
 admin secrets reencrypt >/dev/null
-[ "$(holds plain-as-day)" = no ]
+[ "$(encrypted)" = $((secrets + $(kubectl get configmaps -A --no-headers | grep -cv '^kube-system  *kontiki-'))) ]
 
 echo first >kms.sock.key
 /usr/bin/python3 -Bu "$HERE/programs/kms.py" "$FOLDER/kms.sock" >kms.calls &
@@ -65,7 +67,7 @@ crash server-0
 shows "$(keys server-1)" keys server-0
 [ "$(values)" = "$before" ]
 
-# Only the key that has never encrypted anything is removed. The backup is from before the last rotation.
+# Only the key that has never encrypted anything is removed. The backup from before the last rotation carries its keys.
 ids() { grep -v '^kms ' "$1/server/encryption.key" | cut -d ' ' -f 1 | sort; }
 all=$(ids server-1)
 shows "*$abandoned *unused*nothing was removed*" ends 7 admin secrets prune-keys
@@ -73,7 +75,7 @@ shows "*$abandoned *unused*nothing was removed*" ends 7 admin secrets prune-keys
 ends 7 admin secrets prune-keys --yes >pruned
 grep -q "^$abandoned *removed" pruned
 grep -q "^${first%% *} *needed *the history of server" pruned
-grep -q "needed *1 backups in $FOLDER/copy" pruned
+shows '' grep backups pruned
 for host in server-0 server-1 server-2; do [ "$(ids $host)" = "$(grep -v "$abandoned" <<<"$all")" ]; done
 shows '*word: dzE=*' "$KONTIKI" get secret/s1 --at "$moment" -o yaml
 

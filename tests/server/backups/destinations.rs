@@ -47,6 +47,6 @@ pub async fn a_shared_destination_loses_a_file(server: &ServerProcess, folder: &
     })
     .await?;
 
-    server.run("backup verify shared/backups")?;
+    server.with_data("backup verify shared/backups")?;
     Ok(())
 }

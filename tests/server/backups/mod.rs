@@ -6,6 +6,7 @@
 mod destinations;
 mod disks;
 mod entrance;
+mod keys;
 mod steps;
 
 use std::path::Path;
@@ -43,6 +44,19 @@ fn backups_are_ordered_by_the_log() -> Result<()> {
             .into_iter()
             .try_for_each(|story| story.join().expect("the story does not panic"))
     })
+}
+
+#[test]
+fn exported_keys_open_all_later_backups() -> Result<()> {
+    if let Some(reason) = Hosts::unfit() {
+        skipped::report!("{reason}");
+        return Ok(());
+    }
+
+    play(
+        &Hosts::make(1)?,
+        keys::a_file_of_the_released_version_outlasts_all_rotations,
+    )
 }
 
 fn play(hosts: &Hosts, story: impl AsyncFnOnce(&Hosts, &Path) -> Result<()>) -> Result<()> {
@@ -259,7 +273,7 @@ async fn a_large_namespace_is_verified_and_restored(hosts: &Hosts, folder: &Path
 
     custom_resources(&server).await?;
     server.ask("backup create backups")?;
-    let verified: Value = serde_json::from_str(&server.run("backup verify backups --boot -o json")?)?;
+    let verified: Value = serde_json::from_str(&server.with_data("backup verify backups --boot -o json")?)?;
     let listed = &verified["listed"];
     let objects = verified["objects"].as_u64().context("a number")?;
 

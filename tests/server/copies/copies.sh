@@ -112,19 +112,23 @@ elif [ "$(id -u)" = 0 ]; then
     # The root of a user namespace has no other user. In a further namespace, it has another id and no capabilities.
     user+=(unshare --map-user 65534 --map-group 65534)
 fi
-# dev FLAG…: the descriptor leads to the program also if the user cannot enter its directory.
+# dev BACKUPS FLAG…: the descriptor leads to the program also if the user cannot enter its directory.
 dev() {
     export KUBECONFIG=$PWD/user/dev.kubeconfig
-    "${user[@]}" /proc/self/fd/9 dev --from backups --kubeconfig "$KUBECONFIG" "$@" 9<"$KONTIKI" >ready 2>dev.log &
+    "${user[@]}" /proc/self/fd/9 dev --from "$1" --kubeconfig "$KUBECONFIG" "${@:2}" 9<"$KONTIKI" >ready 2>dev.log &
     shows 'KUBECONFIG=*' cat ready
 }
-dev
-has dev.log 'secrets/\* are left out' 'widgets.example.com/\* are left out (1)' 'services/front in default gets no address'
-fails NotFound kubectl get secret password
+fails 'is encrypted' "$KONTIKI" dev --from backups --kubeconfig unused
+# Only a backup of format 1 can be copied without the keys.
+mkdir released && tar -xzf "$here/../backups/0.5.0.tar.gz" -C released && chmod -R a+rX released
+dev released/backups
+has dev.log 'secrets/\* are left out'
+fails NotFound kubectl get secret first
 stop $!
 : >ready
-dev --keys keys --at latest --nodes 1
+dev backups --keys keys --at latest --nodes 1
 simulated=$!
+has dev.log 'services/front in default gets no address'
 test "$(field secret/password .data.password | base64 -d)" = rope
 shows Running field pod/web .status.phase
 fails 'is a copy\|simulated' kubectl get --raw /api/v1/namespaces/default/pods/web/proxy/

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use object_store::memory::InMemory;
 
 use super::*;
-use crate::files::ArchiveSink;
+use crate::files::{ArchiveFormat, ArchiveSink};
+use crate::parts::part_name;
 
 fn in_new_bucket(name: &str) -> PathBuf {
     let bucket = uuid::Uuid::new_v4().to_string();
@@ -40,7 +41,7 @@ fn check_parts(path: &Path) {
 #[test]
 fn each_part_of_an_archive_is_written_once_and_a_missing_one_is_noticed() {
     let path = in_new_bucket("backup.archive");
-    let mut sink = ArchiveSink::create(&path, b"one").unwrap();
+    let mut sink = ArchiveSink::create(&path, b"one", ArchiveFormat::Encrypted).unwrap();
     sink.append(b"two").unwrap();
     sink.append(b"three").unwrap();
 
@@ -65,13 +66,32 @@ fn an_archive_from_a_bucket_is_read_and_removed_in_a_directory() {
     }
 
     assert!(
-        ArchiveSink::resume(&path, 11).is_err(),
+        ArchiveSink::resume(&path, 11, ArchiveFormat::Encrypted).is_err(),
         "a server begins a new backup instead"
     );
     check_parts(&path);
 
     files::remove(&path).unwrap();
     assert!(!path.exists());
+}
+
+#[test]
+fn a_merged_part_counts_only_if_it_is_whole() {
+    for (merged, has_single_parts, expected) in [
+        ("onetwo", false, Some("onetwo")),
+        ("one", true, Some("onetwo")),
+        ("one", false, None),
+    ] {
+        let path = in_new_bucket("backup.archive");
+        files::put(&path.join(ArchivePart::merged(0..6).name), merged.as_bytes()).unwrap();
+
+        if has_single_parts {
+            files::put(&path.join(part_name(0)), b"one").unwrap();
+            files::put(&path.join(part_name(3)), b"two").unwrap();
+        }
+
+        assert_eq!(read(&path, WHOLE).ok().as_deref(), expected);
+    }
 }
 
 /// Such an archive was taken for an empty one, and a restore silently lost all writes after the snapshot.

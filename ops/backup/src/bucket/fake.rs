@@ -27,6 +27,7 @@ pub(crate) enum StoreFault {
     /// A missing object has the status 400.
     RefusesMissingObjects,
     AllowsOnlyWrites,
+    RefusesDeletions,
 }
 
 struct FakeStore {
@@ -48,7 +49,6 @@ pub(crate) fn serve(fault: StoreFault) -> PathBuf {
         .with_bucket_name("bucket")
         .with_access_key_id("test")
         .with_secret_access_key("test")
-        .with_disable_bulk_delete(true)
         .with_allow_http(true);
 
     let mut store = FakeStore {
@@ -75,19 +75,34 @@ impl FakeStore {
 
         let length = header("content-length: ").map_or(0, |length| length.parse().unwrap());
         let mut content = vec![0; length];
-        reader.read_exact(&mut content).unwrap();
+
+        // The client has aborted its upload.
+        if head.is_empty() || reader.read_exact(&mut content).is_err() {
+            return;
+        }
 
         let words: Vec<_> = head[0].split(' ').collect();
         let target = words[1].trim_start_matches("/bucket").trim_start_matches('/');
+        let name = target.split_once('?').map_or(target, |(name, _)| name);
 
         let (status, headers, body) = match words[0] {
+            // An upload in pieces shows as an object until it is aborted. The store cannot complete one, or delete many objects.
+            "POST" if target.contains("?uploads") => {
+                self.objects.insert(name.to_owned(), Vec::new());
+                let text =
+                    "<InitiateMultipartUploadResult><UploadId>1</UploadId></InitiateMultipartUploadResult>";
+                (200, String::new(), text.into())
+            }
+            "POST" => empty(400),
+            "PUT" if target.contains("uploadId=") => empty(200),
             "PUT" => {
                 self.objects.insert(target.to_owned(), content);
                 empty(200)
             }
             _ if self.fault == StoreFault::AllowsOnlyWrites => empty(403),
+            "DELETE" if self.fault == StoreFault::RefusesDeletions => empty(403),
             "DELETE" => {
-                self.objects.remove(target);
+                self.objects.remove(name);
                 empty(204)
             }
             _ if target.starts_with('?') => self.list(target),

@@ -180,3 +180,26 @@ fn a_url_has_a_known_scheme_and_a_bucket() {
         assert_eq!(validate_url(url).is_ok(), is_valid, "{url}");
     }
 }
+
+#[test]
+fn a_failed_upload_in_pieces_is_aborted() {
+    let dir = fake::serve(fake::StoreFault::None);
+    let large = vec![0; PIECE_BYTES + 1];
+
+    for is_content_whole in [false, true] {
+        let written = crate::files::write(&dir.join("a.snapshot"), &|file| {
+            file.write_all(&large)?;
+            file.write_all(&large[..1 << 20])?;
+            assert_eq!(crate::files::list(&dir)?.len(), 1, "the upload has begun");
+
+            if is_content_whole {
+                Ok(())
+            } else {
+                Err(io::Error::other("interrupted"))
+            }
+        });
+
+        assert!(written.is_err());
+        assert!(crate::files::list(&dir).unwrap().is_empty());
+    }
+}

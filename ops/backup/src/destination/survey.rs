@@ -5,12 +5,11 @@ use std::io::{self, ErrorKind, Read as _};
 use std::path::Path;
 
 use command::failure::{Failure, FailureCode};
-use command::machine;
 
 use crate::bucket::Bucket;
 use crate::files;
 use crate::folder::{Backup, failed};
-use crate::parts::part_name;
+use crate::parts::ArchiveParts;
 use crate::tree::BackupFolder;
 
 /// Whether a backup has its description, its whole snapshot, and at least the first `archive_bytes` of its archive.
@@ -21,7 +20,7 @@ pub(crate) fn has_files(backup: &Backup, archive_bytes: u64) -> io::Result<bool>
 
         io::Result::Ok(
             serde_json::from_slice::<Backup>(&description).is_ok()
-                && file_bytes(&backup.path.with_extension("snapshot"))? == backup.bytes
+                && files::size(&backup.path.with_extension("snapshot"))? == backup.bytes
                 && readable_archive_bytes(&backup.archive())? >= archive_bytes,
         )
     };
@@ -75,27 +74,13 @@ fn is_name_of_backup(name: &str) -> bool {
     lengths.eq([8, 6, 3]) && name.bytes().all(|byte| byte == b'-' || byte.is_ascii_digit())
 }
 
-fn file_bytes(path: &Path) -> io::Result<u64> {
-    match Bucket::of(path)? {
-        Some((bucket, name)) => bucket.size(&name),
-        None => Ok(std::fs::metadata(machine::path(path)?)?.len()),
-    }
-}
-
 /// The length of an archive that a server writes, up to its first missing part.
 fn readable_archive_bytes(path: &Path) -> io::Result<u64> {
     let Some((bucket, prefix)) = Bucket::of(path)? else {
-        return file_bytes(path);
+        return files::size(path);
     };
 
-    let mut sizes = bucket.sizes(&prefix)?;
-    let mut end = 0;
-
-    while let Some(bytes) = sizes.remove(&part_name(end)) {
-        end += bytes;
-    }
-
-    Ok(end)
+    Ok(ArchiveParts::listed(&bucket.sizes(&prefix)?).end())
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@ use std::fmt;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
+use access::seal::{Keyring, OsRandom};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
@@ -19,9 +20,12 @@ use raft_store::{Env, Key, Store, StoreOptions, StoredObject, Transaction, Write
 use tokio::runtime::Runtime;
 
 use crate::bucket::Bucket;
-use crate::files::ArchiveSink;
+use crate::files::{ArchiveFormat, ArchiveSink};
 use crate::folder::{Backup, BackupLineage, LoadedState};
+use crate::format::{self, BackupEncryption};
 use crate::history::RunningServer;
+use crate::keys::{self, BackupKeyring};
+use crate::reader::BackupReader;
 
 /// S3 lists this many objects with one request.
 const PAGE: usize = 1000;
@@ -31,6 +35,8 @@ pub(super) struct ArchivingServer {
     pub(super) directory: PathBuf,
     /// One for each server that archives the writes.
     pub(super) backups: Vec<Backup>,
+    pub(super) keys: Arc<BackupKeyring>,
+    encryption: Option<BackupEncryption>,
     archives: Vec<ArchiveSink>,
     bucket: Arc<CountingStore>,
     runtime: Runtime,
@@ -57,8 +63,12 @@ pub(super) fn second(number: usize) -> Timestamp {
 }
 
 impl ArchivingServer {
-    /// Writes a snapshot for each of `servers` into a new bucket.
+    /// Writes a snapshot of format 1 for each of `servers` into a new bucket. The parts of their archives are never merged.
     pub(super) fn start(servers: usize) -> Self {
+        Self::start_with(servers, ArchiveFormat::Plain)
+    }
+
+    pub(super) fn start_with(servers: usize, format: ArchiveFormat) -> Self {
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)
             .enable_all()
@@ -75,7 +85,13 @@ impl ArchivingServer {
         let bucket = Arc::new(CountingStore::default());
         Bucket::register(&name, bucket.clone());
 
+        // The cluster was upgraded, so it can have backups of both formats.
+        let keyring = keys::rotated(&Keyring::generate(&mut OsRandom));
+        let encryption = BackupEncryption::of(&keyring, &store.frozen());
+
         let mut own = Self {
+            keys: Arc::new(BackupKeyring::new(&keyring)),
+            encryption: encryption.filter(|_| format == ArchiveFormat::Encrypted),
             store,
             directory: format!("s3://{name}/shop").into(),
             backups: Vec::new(),
@@ -100,13 +116,24 @@ impl ArchivingServer {
             self.write(Key::new("leases.coordination.k8s.io", "kube-node-lease", "node"));
 
             let after = (before.revision(), before.hash());
-            let frame = self.store.frozen().frame(after, second(number).as_millisecond());
-            let bytes = frame.expect("the history has the last write").encode();
+            let present = self.store.frozen();
 
-            for archive in &mut self.archives {
-                archive.append(&bytes).unwrap();
+            for (archive, backup) in self.archives.iter_mut().zip(&self.backups) {
+                let mut frame = present.frame(after, second(number).as_millisecond()).unwrap();
+
+                if let Some(BackupEncryption { key, .. }) = &self.encryption {
+                    frame = format::encrypt_frame(frame, &present, after.0, key, &backup.name);
+                }
+
+                archive.append(&frame.encode()).unwrap();
             }
         }
+    }
+
+    pub(super) fn reader(&self) -> BackupReader {
+        BackupReader::open(&self.directory)
+            .unwrap()
+            .with_keys(Some(self.keys.clone()))
     }
 
     /// Returns the revision.
@@ -153,12 +180,13 @@ impl ArchivingServer {
             ..BackupLineage::default()
         };
 
-        let mut backup = Backup::begin(&self.directory, &seen, server, lineage).unwrap();
+        let mut backup =
+            Backup::begin(&self.directory, &seen, server, lineage, self.encryption.as_ref()).unwrap();
         backup.scheduled = true;
         backup.save().unwrap();
 
         self.archives
-            .push(ArchiveSink::create(&backup.archive(), &[]).unwrap());
+            .push(ArchiveSink::create(&backup.archive(), &[], backup.archive_format()).unwrap());
         self.backups.push(backup);
     }
 }

@@ -9,7 +9,7 @@ use restore_plan::ObjectSource;
 use super::fixture::{ArchivingServer, second};
 use super::*;
 use crate::earlier::{EarlierSearch, EarlierState};
-use crate::files;
+use crate::files::{self, ArchiveFormat};
 use crate::folder::BackupLineage;
 use crate::progress::DownloadProgress;
 use crate::selection::RestoreSelection;
@@ -38,6 +38,7 @@ fn search<'a>(
         selection,
         other_cluster: None,
         lineage: None,
+        keys: &server.keys,
         progress: &|_| {},
     }
 }
@@ -107,6 +108,54 @@ fn a_restore_requests_what_it_needs_once() {
         archived = parts;
         check_requests(&server, parts);
     }
+}
+
+/// A restore to the end of six hours used to take a request for each second. No archive has more parts than one that is just
+/// about to merge all of them. `KONTIKI_FULL=1` plays the six hours.
+#[test]
+fn merged_parts_bound_the_requests_of_a_restore() {
+    let mut server = ArchivingServer::start_with(1, ArchiveFormat::Encrypted);
+    let longest = std::env::var_os("KONTIKI_FULL").map(|_| [20_479, SIX_HOURS]);
+    let first = server.backups[0].revision;
+    let mut archived = 0;
+
+    for seconds in [255, 256, 4095].into_iter().chain(longest.into_iter().flatten()) {
+        server.archive(archived + 1..=seconds);
+        archived = seconds;
+
+        for (at, frames) in [
+            (RestoreTarget::Latest, seconds),
+            (RestoreTarget::Time(second(seconds - 20)), seconds - 20),
+        ] {
+            let (loaded, requests) = server.counted(|| server.reader().load(None, at, &|_| {}));
+
+            eprintln!("{frames} of {seconds} seconds: {} requests", requests.total());
+            assert_eq!(loaded.unwrap().state.view().revision().0, first + frames as u64);
+            assert!(requests.total() <= 64, "{requests:?}");
+        }
+
+        assert!(files::list(&server.backups[0].archive()).unwrap().len() < 320);
+    }
+}
+
+#[test]
+fn a_reader_goes_on_when_the_parts_that_it_has_listed_are_merged_and_removed() {
+    let mut server = ArchivingServer::start_with(1, ArchiveFormat::Encrypted);
+    server.archive(1..=10);
+
+    let reader = server.reader();
+    let listed = reader
+        .locate(None, RestoreTarget::Latest)
+        .unwrap()
+        .position
+        .revision;
+    let first_part = files::list(&server.backups[0].archive()).unwrap().remove(0);
+
+    server.archive(11..=300);
+    assert!(files::open(&first_part).is_err());
+
+    let loaded = reader.load(None, RestoreTarget::Latest, &|_| {}).unwrap();
+    assert!(loaded.state.view().revision().0 >= listed);
 }
 
 /// The restore of a cluster compares its moment with the last state, to warn about what was revoked since.

@@ -10,7 +10,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use access::seal::{Keyring, OsRandom};
+use access::seal::Keyring;
 use api_objects::datasets::Dataset;
 use api_objects::directories;
 use api_objects::images::{PUSHED, named_in};
@@ -25,6 +25,7 @@ use values::command_line;
 
 use super::api::{BackupKeys, ServerRestoreRequest};
 use crate::earlier::{EarlierSearch, EarlierState};
+use crate::keys::{BackupKeyring, resealed};
 use crate::selection::{RestoreEffect, RestoreSelection, RestoredClaim, SelectionPlan, open};
 use crate::{folder, history, images};
 
@@ -82,10 +83,8 @@ pub(super) fn find(
 
     let directory = history::directory_of(place);
     let own = folder::cluster_of(&store.view());
-    let all: BTreeSet<_> = folder::list(directory)?
-        .into_iter()
-        .map(|one| one.cluster)
-        .collect();
+    let backups = folder::list(directory)?;
+    let all: BTreeSet<_> = backups.iter().map(|one| one.cluster.clone()).collect();
     let mut clusters: Vec<_> = all.into_iter().collect();
     clusters.sort_by_key(|cluster| *cluster == own);
 
@@ -93,9 +92,20 @@ pub(super) fn find(
     let mut unreadable = None;
 
     for cluster in &clusters {
+        let backup_keys = Arc::new(BackupKeyring::new(&keyring));
+
+        if !backups
+            .iter()
+            .any(|one| one.cluster == *cluster && one.may_open_with(&backup_keys))
+        {
+            mismatches.push(format!("in the cluster {cluster}, they open no backup"));
+            continue;
+        }
+
         let in_cluster = EarlierSearch {
             other_cluster: Some(cluster.as_str()),
             lineage: None,
+            keys: &backup_keys,
             ..*search
         };
 
@@ -139,7 +149,7 @@ pub(super) fn find(
         None => Failure::new(FailureCode::Conflict, what)
             .why(mismatches.join("\n"))
             .fix(format!(
-                "pass the keys that the cluster exported after its last `kontiki secrets rotate-key`, and {coverage}"
+                "pass the newest file of `kontiki backup export-keys` of that cluster, and {coverage}"
             )),
     })
 }
@@ -205,7 +215,8 @@ impl ForeignState {
             if is_left_out {
                 versions.insert(key.clone(), None);
             } else if entry.object.sealing.is_some() && ["", namespace].contains(&&*key.namespace) {
-                let resealed = resealed(&entry.object, keyring, own_keyring);
+                let resealed = resealed(&entry.object, keyring, own_keyring)
+                    .expect("the keys open every object of the state");
                 versions.insert(key.clone(), Some(with_object(entry, resealed)));
             }
         }
@@ -446,15 +457,4 @@ fn object(view: &View, key: &Key, keyring: &Keyring) -> Option<Value> {
 
 fn with_object(entry: &Entry, object: StoredObject) -> Arc<Entry> {
     Arc::new(Entry::new(object, entry.revision, entry.created))
-}
-
-fn resealed(object: &StoredObject, keyring: &Keyring, own_keyring: &Keyring) -> StoredObject {
-    let plain = stored::plain(object, Some(keyring)).expect("the keys open every object of the state");
-    let sealed = own_keyring.seal(stored::identity(object), &plain, &mut OsRandom);
-
-    StoredObject {
-        sealing: Keyring::id_of(&sealed).map(Arc::from),
-        bytes: sealed.into(),
-        ..object.clone()
-    }
 }

@@ -1,5 +1,5 @@
 //! The file `encryption.key`. It has one line per key, `ID BASE64`, of which the first encrypts. If a line `kms ENDPOINT`
-//! precedes them, that provider has wrapped the keys.
+//! precedes them, that provider has wrapped the keys. The keys of [`kontiki_backup::keys`] are among them.
 
 use std::path::Path;
 

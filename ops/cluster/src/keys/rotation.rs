@@ -2,11 +2,10 @@
 //!
 //! One server offers a new key in a ConfigMap. Every server stores it and confirms that in the ConfigMap. Only then does it become
 //! the current key, and when all have confirmed that too, the objects are written again. A rotation that stops at any step
-//! leaves every object readable on every server. Old keys stay until `removal` finds that neither the history nor a
-//! backup needs them.
+//! leaves every object readable on every server. Old keys stay until `removal` finds that nothing needs them.
 //!
 //! The offered key is wrapped by the KMS provider, or else with a key that is derived from that of the peers' authority, which
-//! is in no backup and no export.
+//! is in no backup and no export. The offer also has the backup keys, and a copy of the new key that they open.
 
 mod removal;
 
@@ -23,6 +22,7 @@ use controller_runtime::{Client, PatchKind, ResourceType, panics};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
 use json_tree::json;
+use kontiki_backup::keys::{self, BackupKey, CONFIG_MAP as NAME, WRAPPED_ENTRY};
 use kontiki_backup::schedule::BackupRunner;
 use raft_store::{Interest, Key, Store, View};
 use serde::{Deserialize, Serialize};
@@ -34,7 +34,6 @@ pub use removal::PruneReport;
 
 const CONFIG_MAPS: ResourceType = ResourceType::namespaced("", "v1", "configmaps", "ConfigMap");
 const NAMESPACE: &str = "kube-system";
-const NAME: &str = "kontiki-encryption";
 
 const BOND: AssociatedData<'_> = AssociatedData {
     resource: "encryption-key",
@@ -60,6 +59,8 @@ pub enum KeyRequest {
     Status,
     /// Create a key, and let all servers encrypt with it.
     Rotate,
+    /// The same, and replace the backup key, so that no earlier export opens later backups.
+    RotateWithBackupKey,
     /// Write the objects again that the current key does not encrypt.
     Reencrypt,
     /// Find the old keys that nothing needs.
@@ -105,6 +106,15 @@ struct KeyOffer {
     state: String,
     #[serde(flatten)]
     confirmed: BTreeMap<String, String>,
+}
+
+/// A key that is about to be offered.
+struct NewKey {
+    id: String,
+    /// As [`KeyOffer::key`].
+    key: String,
+    /// The same for a reader of backups, who has only the backup key.
+    for_backups: String,
 }
 
 /// The keys of a running server.
@@ -187,11 +197,12 @@ impl ServerKeys {
 
         let _changing = CHANGING.lock().unwrap_or_else(PoisonError::into_inner);
         let file = KeyFile::read(&self.dir)?;
-        let mut text = file.keyring.to_text();
 
-        if !file.keyring.contains(&offer.id) {
-            text += &offer.unwrap(&self.dir, &file)?.to_text();
-        }
+        let text = if file.keyring.contains(&offer.id) {
+            file.keyring.to_text()
+        } else {
+            keys::merged(&file.keyring, &offer.unwrap(&self.dir, &file)?).to_text()
+        };
 
         let mut lines: Vec<&str> = text.lines().collect();
         lines.sort_by_key(|line| !(is_current && line.split(' ').next() == Some(&offer.id)));
@@ -304,8 +315,9 @@ impl ServerKeys {
         let mut pruned = None;
         let mut rotation = None;
 
-        if let KeyRequest::Rotate = request {
-            self.rotate(client).await?;
+        if let KeyRequest::Rotate | KeyRequest::RotateWithBackupKey = request {
+            self.rotate(client, matches!(request, KeyRequest::RotateWithBackupKey))
+                .await?;
         }
 
         if !matches!(request, KeyRequest::Status | KeyRequest::Signing(..)) {
@@ -322,16 +334,21 @@ impl ServerKeys {
                 pruned = Some(self.prune(client, removes, ignores_backups).await?);
             }
             KeyRequest::Signing(subject, action) => rotation = Some(signing.answer(subject, action).await?),
-            KeyRequest::Status | KeyRequest::Rotate | KeyRequest::Reencrypt => {}
+            KeyRequest::Status
+            | KeyRequest::Rotate
+            | KeyRequest::RotateWithBackupKey
+            | KeyRequest::Reencrypt => {}
         }
 
         let written = match request {
             KeyRequest::Status | KeyRequest::Prune { .. } | KeyRequest::Signing(..) => 0,
-            KeyRequest::Rotate | KeyRequest::Reencrypt => api.reseal().await.map_err(|why| {
-                Failure::new(FailureCode::Unavailable, "not all objects were written again")
-                    .why(why)
-                    .fix("kontiki secrets reencrypt")
-            })?,
+            KeyRequest::Rotate | KeyRequest::RotateWithBackupKey | KeyRequest::Reencrypt => {
+                api.reseal().await.map_err(|why| {
+                    Failure::new(FailureCode::Unavailable, "not all objects were written again")
+                        .why(why)
+                        .fix("kontiki secrets reencrypt")
+                })?
+            }
         };
 
         let objects = self
@@ -359,14 +376,15 @@ impl ServerKeys {
         })
     }
 
-    async fn rotate(&self, client: &Client) -> Result<(), Failure> {
+    async fn rotate(&self, client: &Client, replaces_backup_key: bool) -> Result<(), Failure> {
         let dir = self.dir.clone();
 
-        let (id, key) = tasks::spawn_blocking(move || new_key(&dir))
-            .await
-            .step("cannot create a key")??;
+        let NewKey { id, key, for_backups } =
+            tasks::spawn_blocking(move || NewKey::generate(&dir, replaces_backup_key))
+                .await
+                .step("cannot create a key")??;
 
-        let data = json!({"id": id, "key": key, "state": "offered"});
+        let data = json!({"id": id, "key": key, WRAPPED_ENTRY: for_backups, "state": "offered"});
 
         let object =
             json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": NAME}, "data": data});
@@ -433,17 +451,30 @@ impl ServerKeys {
     }
 }
 
-/// The id of a new key, and the key as an offer contains it.
-fn new_key(dir: &Path) -> Result<(String, String), Failure> {
-    let new = KeyFile {
-        keyring: Keyring::generate(&mut OsRandom),
-        ..KeyFile::read(dir)?
-    };
+impl NewKey {
+    fn generate(dir: &Path, replaces_backup_key: bool) -> Result<Self, Failure> {
+        let KeyFile {
+            kms,
+            keyring: present,
+        } = KeyFile::read(dir)?;
+        let mut keyring = keys::rotated(&present);
 
-    let key = match &new.kms {
-        Some(_) => new.text()?,
-        None => STANDARD.encode(carrier(dir)?.seal(BOND, new.text()?.as_bytes(), &mut OsRandom)),
-    };
+        if replaces_backup_key {
+            keyring = keys::with_new_backup_key(&keyring);
+        }
 
-    Ok((new.keyring.current(), key))
+        let for_backups = BackupKey::of(&keyring).wrap(&present, &keyring);
+        let offered = KeyFile { kms, keyring };
+
+        let key = match &offered.kms {
+            Some(_) => offered.text()?,
+            None => STANDARD.encode(carrier(dir)?.seal(BOND, offered.text()?.as_bytes(), &mut OsRandom)),
+        };
+
+        Ok(Self {
+            id: offered.keyring.current(),
+            key,
+            for_backups,
+        })
+    }
 }

@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use access::seal::{Keyring, OsRandom};
+use access::seal::Keyring;
 use command::failure::{Failure, FailureCode};
 use raft_store::Store;
 
@@ -106,7 +106,7 @@ fn load_or_create(dir: &Path, holder: Option<&KmsEndpoint>) -> Result<Keyring, F
 
     let file = KeyFile {
         kms,
-        keyring: present.map_or_else(|| Keyring::generate(&mut OsRandom), |file| file.keyring),
+        keyring: present.map_or_else(kontiki_backup::keys::generate_keyring, |file| file.keyring),
     };
 
     if before.as_ref() != Some(&file.kms) {

@@ -169,6 +169,9 @@ impl BackupLister {
             last,
             images_failure,
             verification,
+            removal_failure: step.removal_failure,
+            is_remote: report.is_remote || report.directory.as_deref().is_some_and(is_url),
+            lacks_export: self.backups.lacks_export(),
             ..report
         };
 
@@ -273,16 +276,20 @@ impl BackupListing {
             return [failing]
                 .into_iter()
                 .chain(self.of_verification(server))
+                .chain(self.of_removal(server))
                 .collect();
         }
 
+        let mut found: Vec<_> = self.of_verification(server).into_iter().collect();
+        found.extend(self.of_removal(server));
+
         let Some(schedule) = schedule else {
-            return self.of_verification(server).into_iter().collect();
+            return found;
         };
 
         let place = schedule.directory.display();
-        let mut found: Vec<_> = self.of_images(server).into_iter().collect();
-        found.extend(self.of_verification(server));
+        found.extend(self.of_images(server));
+        found.extend(self.of_shortening(server));
 
         if let Some(failure) = unlisted {
             found.push(server.unchecked("the backups", failure.summary()));
@@ -331,6 +338,26 @@ impl BackupListing {
             FindingName::BackupFailing,
             what,
             format!("correct that on {}", server.0),
+        ))
+    }
+
+    fn of_removal(&self, server: &ServerSelector) -> Option<HealthFinding> {
+        let failure = self.report.removal_failure.as_ref()?;
+
+        Some(server.finding(
+            FindingName::BackupRemovalFailing,
+            format!("{server} cannot remove old backups: {}", failure.summary()),
+            "allow the servers to delete files in the destination; they try again with the next backup",
+        ))
+    }
+
+    fn of_shortening(&self, server: &ServerSelector) -> Option<HealthFinding> {
+        let since = self.report.shortened_to?;
+
+        Some(server.finding(
+            FindingName::BackupArchiveShortened,
+            format!("{server} has given up archived changes for lack of room; before {since:.0}, only the moments of its backups can be restored"),
+            "stop the client that keeps rewriting large objects, or use a larger destination",
         ))
     }
 
@@ -400,8 +427,32 @@ impl BackupListing {
     }
 }
 
-/// The recommendation for a cluster whose servers have given these reports.
-pub(super) fn recommendation(reports: &[&BackupReport], now: Timestamp) -> Option<HealthFinding> {
+/// The findings of a cluster whose servers have given these reports.
+pub(super) fn recommendation(reports: &[&BackupReport], now: Timestamp) -> Vec<HealthFinding> {
+    of_export(reports)
+        .into_iter()
+        .chain(of_recency(reports, now))
+        .collect()
+}
+
+fn of_export(reports: &[&BackupReport]) -> Option<HealthFinding> {
+    let is_used = |report: &BackupReport| report.schedule.is_some() || report.last.is_some();
+    let report = reports
+        .iter()
+        .find(|report| report.is_remote && report.lacks_export && is_used(report))?;
+
+    Some(HealthFinding::new(
+        FindingName::BackupKeysNotExported,
+        "",
+        format!(
+            "the key of the backups in {} was never exported, so they are lost together with the servers",
+            report.directory.as_ref()?.display()
+        ),
+        "on a server: kontiki backup export-keys FILE",
+    ))
+}
+
+fn of_recency(reports: &[&BackupReport], now: Timestamp) -> Option<HealthFinding> {
     let is_scheduled = reports.iter().any(|report| report.schedule.is_some());
     let mut recent: Vec<(&Path, bool)> = Vec::new();
 
@@ -409,9 +460,13 @@ pub(super) fn recommendation(reports: &[&BackupReport], now: Timestamp) -> Optio
         last,
         directory,
         verification,
+        archives_to,
         ..
     } in reports
     {
+        // Without a schedule, only the backups beside the data of the server have an archive.
+        let is_local = archives_to == directory;
+
         // The schedule verifies its backups itself, and a failure has a finding of its own.
         let is_verified = verification
             .as_ref()
@@ -419,7 +474,7 @@ pub(super) fn recommendation(reports: &[&BackupReport], now: Timestamp) -> Optio
 
         let last = last
             .as_ref()
-            .filter(|last| is_scheduled || now.duration_since(last.time) < BACKUP_AGE_MAX);
+            .filter(|last| is_scheduled || (!is_local && now.duration_since(last.time) < BACKUP_AGE_MAX));
 
         recent.extend(
             last.zip(directory.as_deref())
@@ -440,6 +495,12 @@ pub(super) fn recommendation(reports: &[&BackupReport], now: Timestamp) -> Optio
             "",
             "the first backup is not complete yet",
             "wait for it",
+        )),
+        None if reports.iter().any(|report| report.archives_to.is_some()) => Some(HealthFinding::new(
+            FindingName::BackupOnlyLocal,
+            "",
+            "the backups are only on the disks of the servers, and lack the data of volumes",
+            "kontiki backup schedule DIR",
         )),
         None => Some(HealthFinding::new(
             FindingName::NoRecentBackup,
@@ -532,6 +593,41 @@ mod tests {
             let found = listed.of_verification(&ServerSelector::named("a".into()));
             assert_eq!(found.is_some(), is_reported, "{code:?}");
         }
+    }
+
+    #[test]
+    fn backups_that_leave_the_hosts_need_an_export_and_local_ones_a_schedule() {
+        let names = |report: &BackupReport| -> Vec<_> {
+            let found = recommendation(&[report], Timestamp::UNIX_EPOCH);
+            let known = [FindingName::BackupKeysNotExported, FindingName::BackupOnlyLocal];
+            known
+                .into_iter()
+                .filter(|name| found.iter().any(|one| one.is(*name)))
+                .collect()
+        };
+
+        let mut report = BackupReport {
+            directory: Some("/b".into()),
+            archives_to: Some("/b".into()),
+            last: Some(Default::default()),
+            lacks_export: true,
+            ..BackupReport::default()
+        };
+
+        assert_eq!(names(&report), [FindingName::BackupOnlyLocal]);
+
+        report.schedule = Some(BackupSchedule {
+            directory: "/b".into(),
+            every: BACKUP_AGE_MAX,
+            keep: BACKUP_AGE_MAX,
+            verify_every: None,
+        });
+
+        assert_eq!(names(&report), []);
+        report.is_remote = true;
+        assert_eq!(names(&report), [FindingName::BackupKeysNotExported]);
+        report.lacks_export = false;
+        assert_eq!(names(&report), []);
     }
 
     #[test]

@@ -11,6 +11,7 @@ use jiff::{SignedDuration, Timestamp};
 use kontiki_backup::destination::{DamageNotes, VerifiedPart, verify_objects};
 use kontiki_backup::folder::{self, Backup};
 use kontiki_backup::images;
+use kontiki_backup::keys::BackupKeyring;
 use kontiki_backup::schedule::{BackupRunner, BackupSchedule, BackupVerification, CONFIG_MAP};
 use raft_store::{Interest, Key, View};
 use volume_data::jobs::DataSubset;
@@ -167,6 +168,8 @@ async fn verify(
         .ok_or_else(|| Failure::new(FailureCode::Unavailable, "this server has no backup yet"))?
         .name;
 
+    let keys = BackupKeyring::new(&backups.keyring);
+
     let loading = tasks::spawn_blocking(move || {
         let gone = || {
             Failure::new(
@@ -180,7 +183,7 @@ async fn verify(
             .find(|backup| backup.name == name)
             .ok_or_else(gone)?;
 
-        verify_objects(&dir, &backup).map(|loaded| (backup, loaded.state.view().clone()))
+        verify_objects(&dir, &backup, Some(&keys)).map(|loaded| (backup, loaded.state.view().clone()))
     });
 
     let (backup, view) = loading.await.step("cannot read the backup")??;

@@ -1,5 +1,6 @@
 //! The namespace `shop` of another cluster, with the Secret `key`, and the claim `data` with the volume `pvc-old`.
 
+use access::seal::OsRandom;
 use api_objects::directories::{PROVISIONED_BY, PROVISIONER, ROOT};
 use raft_store::Revision;
 

@@ -1,23 +1,24 @@
 //! Removes the encryption keys that nothing needs any more.
 //!
 //! One server writes an order into a ConfigMap. Each server answers with its old keys and with what needs them there: objects,
-//! its history, or its backups. A second order names the keys that no server needs. Each server looks again before it removes
-//! one, so an outdated or restored order removes nothing that is in use.
+//! its history, or backups of format 1. Later backups carry their keys. A second order names the keys that no server needs. Each
+//! server looks again before it removes one, so an outdated or restored order removes nothing that is in use.
 
 use std::collections::BTreeMap;
-use std::io::{self, Read};
+use std::io;
 use std::path::Path;
 use std::time::Duration;
 
-use access::seal::{AssociatedData, Keyring, OsRandom};
+use access::seal::{AssociatedData, OsRandom};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use command::failure::{Failure, FailureCode, FailureContext};
 use controller_runtime::{Client, PatchKind};
 use jiff::Timestamp;
 use json_tree::{Value, json};
+use kontiki_backup::keys::{is_backup_key, may_have_plain_backups};
 use kontiki_backup::schedule::BackupRunner;
-use kontiki_backup::{files, folder, request};
+use kontiki_backup::{folder, request};
 use raft_store::{Interest, Key, MemberId, Store, View};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -34,10 +35,9 @@ const BOND: AssociatedData<'_> = AssociatedData {
     uid: "",
 };
 
-/// How long a running server may take to begin with an order, and to read its history and its backups.
+/// How long a running server may take to begin with an order, and to read its history.
 const BEGUN_MAX: Duration = Duration::from_secs(10);
 const ANSWERED_MAX: Duration = Duration::from_secs(1800);
-const CHUNK_BYTES: u64 = 1 << 20;
 
 /// For each old key, what needs it.
 pub type KeyUses = BTreeMap<String, Vec<String>>;
@@ -146,6 +146,7 @@ impl ServerKeys {
             }
 
             if is_whole {
+                merged.retain(|id, _| !is_backup_key(id));
                 return Ok(merged);
             }
 
@@ -234,7 +235,7 @@ impl ServerKeys {
         let carrying = tasks::spawn_blocking(move || {
             let directory = request::BackupReport::of(&backups, &keys.dir)
                 .directory
-                .filter(|_| !order.ignores_backups);
+                .filter(|_| !order.ignores_backups && may_have_plain_backups(&keys.keyring));
 
             keys.remove_unused(&order.remove, directory.as_deref())
         });
@@ -266,9 +267,8 @@ impl ServerKeys {
         let address = self.store.own_member().map(|own| own.address);
         let server = format!("server {}", address.unwrap_or_default());
 
-        if !ids.is_empty() {
-            let in_backups = backups.map(|dir| in_backups(dir, &self.store.view(), &ids, &server));
-            merge(&mut needs, in_backups.unwrap_or_default());
+        if let Some(need) = backups.and_then(|dir| of_plain_backups(dir, &self.store.view(), &server)) {
+            merge(&mut needs, ids.iter().map(|id| (id.clone(), vec![need.clone()])));
         }
 
         let _changing = CHANGING.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
@@ -279,6 +279,13 @@ impl ServerKeys {
         merge(
             &mut needs,
             in_history(&self.store, &server).step("cannot read the history")?,
+        );
+
+        // A server of an earlier version would take a backup key for an unused one, and order its removal.
+        let backup_keys = ids.iter().filter(|id| is_backup_key(id));
+        merge(
+            &mut needs,
+            backup_keys.map(|id| (id.clone(), vec!["the backups".to_owned()])),
         );
 
         let current = self.keyring.current();
@@ -356,83 +363,22 @@ fn in_history(store: &Store, server: &str) -> io::Result<KeyUses> {
         .collect())
 }
 
-/// A backup that cannot be read may need every key.
-fn in_backups(dir: &Path, view: &View, ids: &[String], server: &str) -> KeyUses {
-    let searched = || -> Result<KeyUses, Failure> {
-        let cluster = folder::cluster_of(view);
-        let mut names = KeyUses::new();
-
-        for backup in folder::list(dir)?
-            .into_iter()
-            .filter(|backup| backup.cluster == cluster)
-        {
-            let archive = backup.archive();
-
-            let search = || {
-                let mut found = marked(files::open(&archive.with_extension("snapshot"))?, ids)?;
-
-                if backup.scheduled {
-                    found.extend(marked(backup.open_archive()?, ids)?);
-                }
-
-                Ok(found)
-            };
-
-            let name = archive
-                .file_stem()
-                .unwrap_or_default()
-                .to_string_lossy()
-                .into_owned();
-
-            let found: Vec<String> = search().map_err(|error| folder::failed(&archive, &error))?;
-            merge(&mut names, found.into_iter().map(|id| (id, vec![name.clone()])));
-        }
-
-        Ok(names)
+/// Says so if a directory has backups of format 1, or cannot be listed. They may need any old key.
+fn of_plain_backups(dir: &Path, view: &View, server: &str) -> Option<String> {
+    let mut backups = match folder::list(dir) {
+        Ok(backups) => backups,
+        Err(failure) => return Some(format!("perhaps the backups of {server}: {}", failure.summary())),
     };
 
-    let dir = dir.display();
-    let need = |id, text| (id, vec![text]);
+    let cluster = folder::cluster_of(view);
+    backups.retain(|backup| backup.cluster == cluster && backup.key.is_none());
 
-    match searched() {
-        Ok(names) => KeyUses::from_iter(names.into_iter().map(|(id, names)| {
-            let count = names.len();
-            let last = names.last().cloned().unwrap_or_default();
-            need(id, format!("{count} backups in {dir} of {server}, up to {last}"))
-        })),
-        Err(failure) => KeyUses::from_iter(ids.iter().map(|id| {
-            need(
-                id.clone(),
-                format!("perhaps the backups of {server}: {}", failure.summary()),
-            )
-        })),
-    }
-}
-
-/// The keys whose mark is in a file. Backups contain each object in one piece, as the store does.
-fn marked(mut file: impl Read, ids: &[String]) -> io::Result<Vec<String>> {
-    let marks: Vec<String> = ids.iter().map(|id| Keyring::mark(id)).collect();
-    let overlap = marks.iter().map(String::len).max().unwrap_or_default();
-    let mut is_found = vec![false; ids.len()];
-    let mut chunk = Vec::new();
-
-    while file.by_ref().take(CHUNK_BYTES).read_to_end(&mut chunk)? > 0 {
-        let text = String::from_utf8_lossy(&chunk);
-
-        is_found
-            .iter_mut()
-            .zip(&marks)
-            .for_each(|(is_found, mark)| *is_found = *is_found || text.contains(mark));
-
-        chunk.drain(..chunk.len().saturating_sub(overlap));
-    }
-
-    Ok(ids
-        .iter()
-        .zip(is_found)
-        .filter(|(_, is_found)| *is_found)
-        .map(|(id, _)| id.clone())
-        .collect())
+    Some(format!(
+        "{} unencrypted backups in {} of {server}, up to {}",
+        backups.len(),
+        dir.display(),
+        backups.last()?.name
+    ))
 }
 
 fn merge(all: &mut KeyUses, more: impl IntoIterator<Item = (String, Vec<String>)>) {
@@ -481,6 +427,7 @@ fn unavailable(error: kube::Error) -> Failure {
 
 #[cfg(test)]
 mod tests {
+    use access::seal::Keyring;
     use raft_store::{Env, StoreOptions, StoredObject, Transaction, WriteOperation};
 
     use super::*;
@@ -573,23 +520,5 @@ mod tests {
         assert_eq!(keys.keyring.ids(), ids[..1]);
         store.shutdown().await;
         std::fs::remove_dir_all(dir).unwrap();
-    }
-
-    #[test]
-    fn a_mark_is_found_wherever_the_chunks_end() {
-        let ids = ["a1".to_owned(), "b2".to_owned()];
-        let mark = Keyring::mark("b2");
-
-        for before in 0..=mark.len() {
-            let file = [
-                &b"a1"[..],
-                &vec![0; CHUNK_BYTES as usize - 2 - before],
-                b"\xe2",
-                mark.as_bytes(),
-            ]
-            .concat();
-
-            assert_eq!(marked(&file[..], &ids).unwrap(), ["b2"], "{before}");
-        }
     }
 }

@@ -3,7 +3,7 @@
 //! | Entry | Content |
 //! |---|---|
 //! | `state` | the generations with their keys, encrypted like a Secret, so that only a server can read or change them |
-//! | `sealed-with` | the mark of that encryption key, by which `kontiki secrets prune-keys` finds it in backups |
+//! | `sealed-with` | the mark of that encryption key |
 //! | `server-ID` | the step that a server or a witness uses |
 //! | `certificate-…`, `token-…` | a client that was last seen with a credential of the old generation |
 //!
