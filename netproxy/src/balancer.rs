@@ -16,3 +16,4 @@ mod survey;
 
 pub(crate) use announce::{ServiceExposures, TABLE, announce};
 pub use assign::{ADDRESS_LOST, assign, check_pool, withdraw};
+pub use plan::has_own_address;

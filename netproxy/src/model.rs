@@ -23,8 +23,8 @@ use std::time::Duration;
 pub use budget::NamespaceBudgets;
 pub use hosts::{HostReservations, KONTIKI_PORTS, LocalHost, SSH_PORT, WIREGUARD_PORT};
 pub use input::{
-    BALANCER_CONDITION, EndpointHints, INGRESS_NAMESPACE, PortEndpoint, SliceEndpoints, protocol, service,
-    slice,
+    BALANCER_CONDITION, EndpointHints, INGRESS_NAMESPACE, PortEndpoint, SHARED_PROTOCOL, SliceEndpoints,
+    protocol, service, slice,
 };
 pub use limits::{limited, weight_of_slice};
 pub use openings::{BALANCER_ADDRESSES, BalancerAddress, NodeExposure, OpenRanges};

@@ -14,7 +14,7 @@ mod run;
 mod state;
 
 pub use gate::PolicyGate;
-pub use ingress::connect_as_ingress;
+pub use ingress::{connect_as_ingress, udp_socket_of_ingress};
 pub use input::{NetworkPolicy, POLICIES, Pod};
 pub use rules::{TABLE, base};
 pub use run::enforce;

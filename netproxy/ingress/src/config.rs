@@ -22,6 +22,8 @@ pub const SOURCE: &str = "kontiki.local/source";
 /// The entrance of all Ingresses.
 pub const INGRESS: &str = "ingress";
 
+const UDP_SUFFIX: &str = "/udp";
+
 /// Bytes of JSON in a configuration, which is the limit of a Secret.
 pub const BYTES_MAX: usize = 1 << 20;
 /// Limit of [`CompiledConfig::matches`]. Each takes about 150 bytes on every node. A route with 16 hosts and 128 matches, the limits of the
@@ -42,7 +44,16 @@ pub struct CompiledConfig {
     pub age: String,
     pub listeners: Vec<ListenerConfig>,
     pub certificates: Vec<CertificateConfig>,
+    /// The certificates of ports that demand certificates of clients. A node uses them only together with `client_auths`, and
+    /// nodes of 0.5.0 know neither.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub guarded_certificates: Vec<CertificateConfig>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub client_auths: Vec<(ListenerAddress, Arc<ClientAuth>)>,
     pub routes: Vec<RouteConfig>,
+    /// The hosts that an object of the Gateway API names on the ports that its Gateways share with others.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub shared_hosts: Vec<SharedHost>,
     /// The hosts that an Ingress names although another namespace has them. It has all other hosts of its configuration.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub contested: Vec<String>,
@@ -53,7 +64,7 @@ pub struct CompiledConfig {
     /// Upgrade from 0.5.0: like `keeps_hosts`, but its nodes then also ignore the rules of admitted namespaces.
     #[serde(skip_serializing_if = "is_default")]
     pub is_exclusive: bool,
-    /// The routes of TLS connections that are passed on without being decrypted.
+    /// The routes of connections and datagrams that are passed on without being read.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub streams: Vec<RouteConfig>,
     #[serde(skip_serializing_if = "is_default")]
@@ -76,6 +87,29 @@ pub struct ListenerConfig {
     pub address: ListenerAddress,
     pub host: String,
     pub is_tls: bool,
+    #[serde(skip_serializing_if = "is_default")]
+    pub mode: ListenerMode,
+}
+
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum ListenerMode {
+    /// HTTP, or TLS that a route passes on without decrypting it.
+    #[default]
+    Web,
+    /// TLS that the proxy decrypts for a route of connections.
+    Decrypted,
+    /// TCP or UDP.
+    Plain,
+}
+
+#[derive(Debug, Default, Clone, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SharedHost {
+    pub entrance: String,
+    pub host: String,
+    /// Whether another namespace has the host.
+    #[serde(skip_serializing_if = "is_default")]
+    pub is_contested: bool,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -236,6 +270,23 @@ pub struct BackendConfig {
     pub response_headers: Option<Box<HeaderEdits>>,
 }
 
+/// The address of a UDP port, which is another one than that of the TCP port with the same number.
+pub fn udp_address(entrance: &str, port: u16) -> ListenerAddress {
+    (format!("{entrance}{UDP_SUFFIX}"), port)
+}
+
+pub fn is_udp(address: &ListenerAddress) -> bool {
+    address.0.ends_with(UDP_SUFFIX)
+}
+
+impl ListenerConfig {
+    /// Whether other entrances can have its port at the same address, because each connection names its host.
+    pub fn is_shareable(&self) -> bool {
+        let usual_port = if self.is_tls { 443 } else { 80 };
+        self.address.1 == usual_port && self.mode != ListenerMode::Plain
+    }
+}
+
 impl RouteMatch {
     /// The sources of its patterns.
     pub fn patterns(&self) -> impl Iterator<Item = &String> {
@@ -319,6 +370,10 @@ impl CompiledConfig {
     /// The namespace of its object.
     pub fn namespace(&self) -> &str {
         self.age.split([' ', '/']).nth(1).unwrap_or_default()
+    }
+
+    pub fn all_certificates(&self) -> impl Iterator<Item = &CertificateConfig> {
+        self.certificates.iter().chain(&self.guarded_certificates)
     }
 
     /// The number of entries that its rules take in the table of a proxy: one for each listener, host and match.

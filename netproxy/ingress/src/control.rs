@@ -10,13 +10,18 @@ mod backend_tls;
 mod budget;
 mod claims;
 mod context;
+mod features;
 mod fields;
 mod gateways;
 mod ingresses;
+mod listener_sets;
+mod listeners;
 mod plan;
 mod planner;
+mod protocols;
 mod routes;
 mod settings;
+mod shared_hosts;
 mod shares;
 mod withdrawal;
 mod write;
@@ -37,6 +42,7 @@ use json_tree::{Value, json};
 use netproxy::model::INGRESS_NAMESPACE;
 use netproxy::shares::FairSemaphore;
 use netproxy::views::{CacheGroup, NAMESPACES, SERVICES, UntypedObject, items};
+use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 use crate::config::{CompiledConfig, SOURCE};
@@ -211,6 +217,7 @@ async fn run(client: Client, stop: CancellationToken) {
         planner,
         semaphore,
         undefined,
+        needs_config_maps: Notify::new(),
     });
 
     let follow = |kind: PlanInputKind| {
@@ -222,15 +229,12 @@ async fn run(client: Client, stop: CancellationToken) {
 
     let follow_optional = |kind: PlanInputKind| async move {
         shared.until_defined(kind).await;
+        follow(kind).await;
+    };
 
-        let authorities = async {
-            if kind == PlanInputKind::BackendTlsPolicy {
-                first_of(&shared.client, vec![kind.source()]).await;
-                follow(PlanInputKind::ConfigMap).await;
-            }
-        };
-
-        tokio::join!(follow(kind), authorities);
+    let config_maps = async {
+        shared.needs_config_maps.notified().await;
+        follow(PlanInputKind::ConfigMap).await;
     };
 
     let custom = async {
@@ -239,6 +243,7 @@ async fn run(client: Client, stop: CancellationToken) {
         tokio::join!(
             join_all(PlanInputKind::CUSTOM.map(follow)),
             join_all(PlanInputKind::OPTIONAL.map(follow_optional)),
+            config_maps,
             create_class(&client)
         );
     };
@@ -270,6 +275,8 @@ struct IngressController {
     semaphore: FairSemaphore,
     /// Whether the API is known not to serve each optional kind. Plans then do not wait for its cache.
     undefined: BTreeMap<PlanInputKind, AtomicBool>,
+    /// Few clusters name CAs in ConfigMaps, so these are cached only after a plan has asked for one.
+    needs_config_maps: Notify,
 }
 
 impl IngressController {
@@ -409,10 +416,15 @@ impl Reconcile for IngressController {
             present,
             is_complete,
             lacks_room,
+            reads_config_maps,
         }) = self.plan(queued).await
         else {
             return Ok(Action::AwaitChange);
         };
+
+        if reads_config_maps {
+            self.needs_config_maps.notify_one();
+        }
 
         if !is_complete {
             return Ok(Action::Retry);

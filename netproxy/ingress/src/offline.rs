@@ -1,6 +1,6 @@
 //! The controller and the table of a proxy without an API server and without sockets, for tests and fuzzing.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use controller_runtime::{ObjectKey, ObjectMetadata, WorkQueue};
@@ -24,6 +24,8 @@ pub struct OfflineIngress {
     queue: WorkQueue,
     pub(crate) table: Arc<RoutingTable>,
     revision: u64,
+    /// The ports that each entrance shares, as on a host with one address.
+    shared_ports: BTreeMap<String, BTreeSet<u16>>,
     /// The result of the last plan of each object, by `KIND/NAMESPACE/NAME`.
     pub outcomes: BTreeMap<String, ReportedStatus>,
     /// The number of plans so far.
@@ -48,6 +50,7 @@ impl Default for OfflineIngress {
             queue,
             table: Arc::default(),
             revision: 0,
+            shared_ports: BTreeMap::new(),
             outcomes: BTreeMap::new(),
             plans: 0,
         }
@@ -96,6 +99,8 @@ impl OfflineIngress {
                 self.store(&name, old.as_deref(), plan.config.as_ref());
             }
 
+            self.shared_ports.insert(name, plan.shareable_ports());
+
             self.outcomes.insert(
                 key.name.clone(),
                 ReportedStatus {
@@ -108,6 +113,10 @@ impl OfflineIngress {
             self.queue.done(&key);
         }
 
+        let entrances = self.shared_ports.iter();
+        let shared = entrances.flat_map(|(name, ports)| ports.iter().map(|port| (name.clone(), *port)));
+        self.table.share(shared.collect());
+
         let sizes = self.planner.caches[&PlanInputKind::CompiledConfig]
             .all()
             .into_iter()
@@ -117,8 +126,7 @@ impl OfflineIngress {
                 (
                     config.matches(),
                     config
-                        .certificates
-                        .iter()
+                        .all_certificates()
                         .map(|certificate| certificate.hosts.len() + certificate.names.len())
                         .sum::<usize>(),
                 )

@@ -1,7 +1,7 @@
 //! The HTTP proxy of a node. This file watches the API. `accept` serves connections on the `workers`, `routing` finds the rule of a request in the `table`,
 //! `relay` applies the rule with the help of `edit`, and `pool` sends the request to one of the `endpoints`.
 //!
-//! `effort` limits the work for a request, and `memory` counts what it holds.
+//! `effort` limits the work for a request, and `memory` counts what it holds. `datagrams` serves UDP.
 //!
 //! It uses hyper without axum: its routes are data, and it passes bodies on unread.
 
@@ -13,6 +13,7 @@ mod body;
 mod client_tls;
 mod cors;
 mod counts;
+mod datagrams;
 mod drain;
 mod edit;
 pub(crate) mod effort;
@@ -44,14 +45,15 @@ use std::time::Duration;
 
 use controller_runtime::{Client, WatchSource};
 use futures::future::BoxFuture;
+use netproxy::balancer::has_own_address;
 use netproxy::held_sockets;
-use netproxy::model::INGRESS_NAMESPACE;
+use netproxy::model::{INGRESS_NAMESPACE, SHARED_PROTOCOL};
 use netproxy::problems::{self, NetworkProblem};
 use netproxy::views::{CacheGroup, EndpointSlice, SERVICES, SLICES, UntypedObject, items, port};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::config::{ListenerAddress, SECRETS};
+use crate::config::{ListenerAddress, SECRETS, is_udp, udp_address};
 pub use http1::decode_response;
 use loader::ConfigLoader;
 use relay::IngressProxy;
@@ -113,6 +115,7 @@ async fn run(
     let counted = proxy.clone();
     let configured = proxy.clone();
     let located = proxy.clone();
+    let own_addresses = options.addresses.clone();
 
     options
         .metrics
@@ -147,23 +150,36 @@ async fn run(
     let mut sweeps = tokio::time::interval(pool::SWEEP);
 
     loop {
-        let wanted: BTreeSet<(u16, ListenerAddress)> = entrances
-            .all()
+        let services = entrances.all();
+        let wanted: BTreeSet<_> = services
             .iter()
             .flat_map(|service| listener_addresses(service))
             .collect();
+        proxy.table.share(
+            services
+                .iter()
+                .flat_map(|service| shared_addresses(service))
+                .collect(),
+        );
 
         // A task that has ended with a panic starts again.
         open.retain(|address, task| wanted.contains(address) && !task.is_finished());
-        held_sockets::keep_listeners(&wanted.iter().map(|(node_port, _)| *node_port).collect());
+        let of_tcp = wanted.iter().filter(|(_, address)| !is_udp(address));
+        held_sockets::keep_listeners(&of_tcp.map(|(node_port, _)| *node_port).collect());
 
         for (node_port, address) in wanted {
             let shared = (proxy.clone(), workers.clone());
             let entry = open.entry((node_port, address.clone()));
             let ranges = options.node_ports.clone();
+            let own = own_addresses.clone();
 
-            let serving =
-                async move { accept::serve(open_port(node_port).await, ranges, shared, address).await };
+            let serving = async move {
+                if is_udp(&address) {
+                    datagrams::listen((own, node_port), shared, address).await;
+                } else {
+                    accept::serve(open_port(node_port).await, ranges, shared, address).await;
+                }
+            };
 
             entry.or_insert_with(|| AbortOnDropHandle::new(tasks::spawn(serving)));
         }
@@ -219,12 +235,33 @@ fn listener_addresses(service: &UntypedObject) -> Vec<(u16, ListenerAddress)> {
         .iter()
         .filter(|_| service.spec["selector"].is_null());
 
+    let of_port = |entry: &json_tree::Value| {
+        let name = &service.metadata.name;
+        let number = port(&entry["port"])?;
+
+        let address = if entry["protocol"] == "UDP" {
+            udp_address(name, number)
+        } else {
+            (name.clone(), number)
+        };
+
+        Some((port(&entry["nodePort"])?, address))
+    };
+
+    ports.filter_map(of_port).collect()
+}
+
+/// The ports that an entrance shares with others. One that waits for its address counts too: the kernel can send it the
+/// connections of the others before this task has seen that address.
+fn shared_addresses(service: &UntypedObject) -> Vec<ListenerAddress> {
+    if has_own_address(service) {
+        return Vec::new();
+    }
+
+    let ports = items(&service.spec["ports"]).iter();
+
     ports
-        .filter_map(|entry| {
-            Some((
-                port(&entry["nodePort"])?,
-                (service.metadata.name.clone(), port(&entry["port"])?),
-            ))
-        })
+        .filter(|entry| entry["appProtocol"] == SHARED_PROTOCOL)
+        .filter_map(|entry| Some((service.metadata.name.clone(), port(&entry["port"])?)))
         .collect()
 }

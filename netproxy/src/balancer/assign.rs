@@ -302,12 +302,14 @@ fn patch(service: &UntypedObject, outcome: &BalancerAssignment) -> Option<Value>
     let ingress: Vec<Value> = outcome
         .iter()
         .flatten()
-        .map(|(ip, mode)| json!({"ip": ip, "ipMode": mode}))
+        .map(|(ip, mode)| json!({"ip": ip, "ipMode": if *mode == plan::JOINED { "Proxy" } else { *mode }}))
         .collect();
+
+    let has_joined = outcome.iter().flatten().any(|(_, mode)| *mode == plan::JOINED);
 
     let (reason, message) = match outcome {
         Ok(addresses) => (
-            "Assigned",
+            if has_joined { plan::JOINED } else { "Assigned" },
             plan::message(addresses.iter().map(|(address, _)| *address)),
         ),
         Err((reason, why)) if has_had_address(service) => (*reason, format!("{ADDRESS_LOST}{why}")),
@@ -316,12 +318,21 @@ fn patch(service: &UntypedObject, outcome: &BalancerAssignment) -> Option<Value>
 
     let now = jiff::Timestamp::now();
 
-    let condition = views::condition(
+    let mut condition = views::condition(
         &service.status["conditions"],
         BALANCER_CONDITION,
         (outcome.is_ok(), reason, &message),
         now,
     );
+
+    // Upgrade from 0.5.0: its nodes would send all hosts of the port to one entrance. With this status, they leave it to the first.
+    if has_joined {
+        condition["status"] = "Unknown".into();
+
+        if let Some(old) = plan::own_condition(service).filter(|old| old["status"] == "Unknown") {
+            condition["lastTransitionTime"] = old["lastTransitionTime"].clone();
+        }
+    }
 
     let is_shown = plan::own_condition(service) == Some(&condition)
         && items(&service.status["loadBalancer"]["ingress"]) == ingress;

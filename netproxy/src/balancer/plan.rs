@@ -10,7 +10,8 @@ use json_tree::Value;
 use super::pool::AddressPool;
 use super::sharing;
 use crate::model::{
-    BALANCER_CONDITION, INGRESS_NAMESPACE, IpFamily, KONTIKI_PORTS, SSH_PORT, WIREGUARD_PORT, stored_address,
+    BALANCER_CONDITION, INGRESS_NAMESPACE, IpFamily, KONTIKI_PORTS, SHARED_PROTOCOL, SSH_PORT,
+    WIREGUARD_PORT, stored_address,
 };
 use crate::views::{Node, UntypedObject, items, port, text};
 
@@ -27,6 +28,10 @@ const POOL_ADVICE: &str =
 
 const INGRESS_ADVICE: &str =
     "; to replace the built-in ingress proxy, start all hosts with --disable ingress";
+
+/// The reason of the condition of an entrance of the ingress proxy that has a port after another one. It also stands for the
+/// mode `Proxy` in its assignment.
+pub const JOINED: &str = "Joined";
 
 /// The addresses of a Service with their `ipMode`, or the reason and the message why it has none.
 pub type BalancerAssignment = Result<Vec<(IpAddr, &'static str)>, (&'static str, String)>;
@@ -66,6 +71,15 @@ pub fn present(service: &UntypedObject) -> impl Iterator<Item = IpAddr> {
         .filter_map(|entry| stored_address(text(&entry["ip"])))
 }
 
+/// Whether a Service has addresses, and none of them are those that this load balancer takes from the nodes.
+pub fn has_own_address(service: &UntypedObject) -> bool {
+    let entries = items(&service.status["loadBalancer"]["ingress"]);
+    let has_nodes =
+        own_condition(service).is_some() && entries.iter().any(|entry| entry["ipMode"] == "Proxy");
+
+    !entries.is_empty() && !has_nodes
+}
+
 /// Whether this load balancer is responsible. It leaves a Service whose addresses another one has written.
 pub fn is_ours(service: &UntypedObject) -> bool {
     let is_unchanged =
@@ -85,6 +99,7 @@ pub fn plan(
     services.sort_by_cached_key(|service| {
         (
             present(service).next().is_none(),
+            own_condition(service).is_some_and(|condition| condition["reason"] == JOINED),
             service.metadata.creation_timestamp,
         )
     });
@@ -133,7 +148,8 @@ struct BalancerAllocations<'a> {
     /// The addresses of nodes and of other load balancers.
     reserved: BTreeSet<IpAddr>,
     holders: BTreeMap<IpAddr, BTreeMap<ObjectKey, &'a UntypedObject>>,
-    ports: BTreeMap<(IpFamily, String, u16), ObjectKey>,
+    /// The first Service that has each port of the nodes, and whether it shares it.
+    ports: BTreeMap<(IpFamily, String, u16), (ObjectKey, bool)>,
 }
 
 impl<'a> BalancerAllocations<'a> {
@@ -257,11 +273,17 @@ impl<'a> BalancerAllocations<'a> {
         let key = service.metadata.key();
         let ports = items(&service.spec["ports"]).iter();
 
-        let ports: Vec<_> = ports
-            .filter_map(|entry| Some((family, text(&entry["protocol"]).to_owned(), port(&entry["port"])?)))
-            .collect();
+        let is_entrance = key.namespace == INGRESS_NAMESPACE && service.spec["selector"].is_null();
+        let mut mode = "Proxy";
 
-        for wanted @ (_, _, number) in &ports {
+        let of_port = |entry: &Value| {
+            let wanted = (family, text(&entry["protocol"]).to_owned(), port(&entry["port"])?);
+            Some((wanted, is_entrance && entry["appProtocol"] == SHARED_PROTOCOL))
+        };
+
+        let ports: Vec<_> = ports.filter_map(of_port).collect();
+
+        for (wanted @ (_, _, number), shares) in &ports {
             if [SSH_PORT, WIREGUARD_PORT].contains(number)
                 || KONTIKI_PORTS.iter().any(|(_, port)| port == number)
                 || self.inputs.server_ports.contains(number)
@@ -273,7 +295,12 @@ impl<'a> BalancerAllocations<'a> {
                 ));
             }
 
-            if let Some(owner) = self.ports.get(wanted) {
+            if let Some((owner, owner_shares)) = self.ports.get(wanted) {
+                if *shares && *owner_shares {
+                    mode = JOINED;
+                    continue;
+                }
+
                 let other = if owner.namespace == INGRESS_NAMESPACE {
                     INGRESS_ADVICE
                 } else {
@@ -287,8 +314,9 @@ impl<'a> BalancerAllocations<'a> {
             }
         }
 
-        self.ports
-            .extend(ports.into_iter().map(|port| (port, key.clone())));
+        for (wanted, shares) in ports {
+            self.ports.entry(wanted).or_insert_with(|| (key.clone(), shares));
+        }
 
         let local = if service.spec["externalTrafficPolicy"] == "Local" {
             (self.inputs.backends)(&key)
@@ -305,10 +333,7 @@ impl<'a> BalancerAllocations<'a> {
 
         let addresses = nodes.filter_map(|node| node.balancer_address(family));
 
-        let addresses: Vec<_> = addresses
-            .take(NODES_MAX)
-            .map(|address| (address, "Proxy"))
-            .collect();
+        let addresses: Vec<_> = addresses.take(NODES_MAX).map(|address| (address, mode)).collect();
 
         if addresses.is_empty() {
             return Err((
@@ -516,6 +541,40 @@ mod tests {
             "2001:db8::/64",
             vec![tcp(80), tcp(80).assigned("192.0.2.1")],
             &["PortUnavailable", "192.0.2.1"],
+        );
+    }
+
+    #[test]
+    fn only_entrances_that_route_by_host_share_a_port_of_the_nodes() {
+        let by_host = |namespace: &str| {
+            let mut service = tcp(80).in_namespace(namespace);
+            service.0.spec["ports"] =
+                json!([{"protocol": "TCP", "port": 80, "appProtocol": SHARED_PROTOCOL}]);
+            service
+        };
+
+        let entrance = || by_host(INGRESS_NAMESPACE);
+
+        check(
+            NO_POOL,
+            vec![
+                entrance(),
+                entrance(),
+                tcp(80).in_namespace(INGRESS_NAMESPACE),
+                by_host("other"),
+            ],
+            &["192.0.2.1", "192.0.2.1", "PortUnavailable", "PortUnavailable"],
+        );
+
+        check(
+            NO_POOL,
+            vec![by_host("a"), entrance()],
+            &["192.0.2.1", "PortUnavailable"],
+        );
+        check(
+            "192.0.2.4/30",
+            vec![entrance(), entrance()],
+            &["192.0.2.4", "192.0.2.5"],
         );
     }
 

@@ -16,6 +16,8 @@ use super::{IpRange, Protocol, Service, ServiceId, ServicePort, stored_address};
 pub const BALANCER_CONDITION: &str = "kontiki.local/LoadBalancer";
 /// The namespace of the Services that lead to the ingress proxy, and of its configuration.
 pub const INGRESS_NAMESPACE: &str = "kontiki-ingress";
+/// The `appProtocol` of a port that those Services can have together, because the proxy tells their connections apart by host.
+pub const SHARED_PROTOCOL: &str = "kontiki.local/by-host";
 const PROXY_NAME_LABEL: &str = "service.kubernetes.io/service-proxy-name";
 const HEADLESS_LABEL: &str = "service.kubernetes.io/headless";
 const SERVICE_LABEL: &str = "kubernetes.io/service-name";
@@ -130,7 +132,7 @@ fn balancer_condition(service: &core::Service) -> Option<&Condition> {
 
     conditions
         .iter()
-        .find(|condition| condition.type_ == BALANCER_CONDITION && condition.status == "True")
+        .find(|condition| condition.type_ == BALANCER_CONDITION && condition.status != "False")
 }
 
 /// Whether the message of the condition, such as `assigned 192.0.2.1, 192.0.2.2`, has all these addresses.

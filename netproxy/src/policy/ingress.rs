@@ -5,11 +5,12 @@
 //! directly or through a tunnel. The address stays as it is, because an `ipBlock` or a backend may rely on it.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::os::fd::AsFd;
 
 use controller_runtime::Labels;
 use nix::sys::socket::{setsockopt, sockopt};
-use tokio::net::{TcpSocket, TcpStream};
+use tokio::net::{TcpSocket, TcpStream, UdpSocket};
 
 use super::input::NetworkPolicyPeer;
 use crate::model::{INGRESS_NAMESPACE, IpFamily};
@@ -27,12 +28,30 @@ pub async fn connect_as_ingress(address: SocketAddr) -> io::Result<TcpStream> {
         TcpSocket::new_v6()
     }?;
 
-    match address {
-        SocketAddr::V4(_) => setsockopt(&socket, sockopt::Ipv4Ttl, &HOP_LIMIT),
-        SocketAddr::V6(_) => setsockopt(&socket, sockopt::Ipv6Ttl, &HOP_LIMIT),
-    }?;
-
+    raise_hop_limit(&socket, address)?;
     socket.connect(address).await
+}
+
+/// Like [`connect_as_ingress`], for datagrams.
+///
+/// # Errors
+/// The process has too many sockets, or the host has no route to the address.
+pub async fn udp_socket_of_ingress(address: SocketAddr) -> io::Result<UdpSocket> {
+    let socket = match address {
+        SocketAddr::V4(_) => UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).await?,
+        SocketAddr::V6(_) => UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)).await?,
+    };
+
+    raise_hop_limit(&socket, address)?;
+    socket.connect(address).await?;
+    Ok(socket)
+}
+
+fn raise_hop_limit(socket: &impl AsFd, peer: SocketAddr) -> nix::Result<()> {
+    match peer {
+        SocketAddr::V4(_) => setsockopt(socket, sockopt::Ipv4Ttl, &HOP_LIMIT),
+        SocketAddr::V6(_) => setsockopt(socket, sockopt::Ipv6Ttl, &HOP_LIMIT),
+    }
 }
 
 /// Whether a peer selects the proxy, whose namespace has these labels.

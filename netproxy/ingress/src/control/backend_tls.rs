@@ -7,10 +7,9 @@ use controller_runtime::ObjectKey;
 use json_tree::{Value, json};
 use netproxy::views::{UntypedObject, items, text};
 
-use super::attach::{self, ROUTES};
-use super::context::{CachedObject, GATEWAY_GROUP, PlanContext, PlanInputKind, target};
+use super::attach::{ListenerOwner, ROUTES};
+use super::context::{CachedObject, GATEWAY_GROUP, PlanContext, PlanInputKind};
 use super::plan::{self, ConfigPlan, PlanProblem};
-use crate::certificates;
 use crate::config::BackendTls;
 
 /// The limit of the API.
@@ -40,7 +39,9 @@ pub fn policy(context: &PlanContext<'_>, policy: &UntypedObject) -> ConfigPlan {
             .into_iter()
             .flat_map(|kind| context.group(kind, &format!("backend={service}")))
         {
-            gateways.extend(attach::parents(&route).map(|parent| target(parent, &route)));
+            let parents = items(&route.spec["parentRefs"]).iter();
+            let owners = parents.filter_map(|parent| ListenerOwner::of_parent(context, parent, &route));
+            gateways.extend(owners.map(|owner| owner.gateway.metadata.key()));
         }
 
         let first = oldest(context, &service, text(&reference["sectionName"]));
@@ -52,12 +53,6 @@ pub fn policy(context: &PlanContext<'_>, policy: &UntypedObject) -> ConfigPlan {
             ));
         }
     }
-
-    gateways.retain(|key| {
-        context
-            .get(PlanInputKind::Gateway, key)
-            .is_some_and(|gateway| attach::is_ours(context, &gateway))
-    });
 
     let ancestors: Vec<Value> = gateways
         .iter()
@@ -102,21 +97,8 @@ fn compiled(context: &PlanContext<'_>, policy: &UntypedObject) -> Result<Backend
         }
 
         let key = ObjectKey::new(&policy.metadata.namespace, text(&reference["name"]));
-
-        let invalid = |why: &str| {
-            (
-                "InvalidCACertificateRef",
-                format!("cannot use the ConfigMap {key}: {why}"),
-            )
-        };
-
-        let found = context
-            .get(PlanInputKind::ConfigMap, &key)
-            .ok_or_else(|| invalid("it does not exist"))?;
-
-        let pem = found.data.get("ca.crt").map_or("", String::as_str);
-        certificates::authorities(pem).map_err(|why| invalid(&why))?;
-        authorities.extend([pem, "\n"]);
+        let found = plan::authorities(context, &key)?;
+        authorities.extend([found.authorities().unwrap_or_default(), "\n"]);
     }
 
     if authorities.is_empty() && validation["wellKnownCACertificates"] != "System" {

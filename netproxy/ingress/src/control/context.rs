@@ -14,6 +14,7 @@ use netproxy::views::{self, NAMESPACES, SERVICES, UntypedObject, items, text};
 use serde::Deserialize;
 
 use super::claims::{self, HostClaim, HostClaims};
+use super::protocols::ListenerProtocol;
 use crate::certificates;
 use crate::config::{KEY, SECRETS};
 
@@ -41,6 +42,9 @@ pub enum PlanInputKind {
     GrpcRoute,
     Grant,
     TlsRoute,
+    TcpRoute,
+    UdpRoute,
+    ListenerSet,
     BackendTlsPolicy,
     ConfigMap,
 }
@@ -65,11 +69,20 @@ impl PlanInputKind {
     ];
 
     /// The kinds that older releases of the Gateway API lack.
-    pub const OPTIONAL: [Self; 2] = [Self::TlsRoute, Self::BackendTlsPolicy];
+    pub const OPTIONAL: [Self; 5] = [
+        Self::TlsRoute,
+        Self::TcpRoute,
+        Self::UdpRoute,
+        Self::ListenerSet,
+        Self::BackendTlsPolicy,
+    ];
 
     /// The kinds whose objects have a plan.
-    pub const PLANNED: [Self; 8] = [
+    pub const PLANNED: [Self; 11] = [
         Self::TlsRoute,
+        Self::TcpRoute,
+        Self::UdpRoute,
+        Self::ListenerSet,
         Self::BackendTlsPolicy,
         Self::IngressClass,
         Self::Ingress,
@@ -104,6 +117,9 @@ impl PlanInputKind {
             Self::HttpRoute => ResourceType::namespaced(GATEWAY_GROUP, "v1", "httproutes", "HTTPRoute"),
             Self::GrpcRoute => ResourceType::namespaced(GATEWAY_GROUP, "v1", "grpcroutes", "GRPCRoute"),
             Self::TlsRoute => ResourceType::namespaced(GATEWAY_GROUP, "v1", "tlsroutes", "TLSRoute"),
+            Self::TcpRoute => ResourceType::namespaced(GATEWAY_GROUP, "v1", "tcproutes", "TCPRoute"),
+            Self::UdpRoute => ResourceType::namespaced(GATEWAY_GROUP, "v1", "udproutes", "UDPRoute"),
+            Self::ListenerSet => ResourceType::namespaced(GATEWAY_GROUP, "v1", "listenersets", "ListenerSet"),
             Self::BackendTlsPolicy => {
                 ResourceType::namespaced(GATEWAY_GROUP, "v1", "backendtlspolicies", "BackendTLSPolicy")
             }
@@ -134,6 +150,7 @@ pub struct CachedObject {
     /// The positions of the TCP ports of a Service, by their names and numbers as JSON.
     ports: OnceLock<BTreeMap<String, usize>>,
     key_problem: OnceLock<Option<String>>,
+    authority_problem: OnceLock<Option<String>>,
     names: OnceLock<Vec<String>>,
 }
 
@@ -154,6 +171,7 @@ impl From<UntypedObject> for CachedObject {
             object,
             ports: OnceLock::new(),
             key_problem: OnceLock::new(),
+            authority_problem: OnceLock::new(),
             names: OnceLock::new(),
         }
     }
@@ -205,6 +223,15 @@ impl CachedObject {
     /// The hosts and wildcards of the certificate in a Secret.
     pub fn names(&self) -> &[String] {
         self.names.get_or_init(|| certificates::names(&self.object))
+    }
+
+    /// The CAs in a ConfigMap, or why they cannot be used.
+    pub fn authorities(&self) -> Result<&str, &str> {
+        let pem = self.data.get("ca.crt").map_or("", String::as_str);
+        let problem = self
+            .authority_problem
+            .get_or_init(|| certificates::authorities(pem).err());
+        problem.as_deref().map_or(Ok(pem), Err)
     }
 
     /// Why the pair of a Secret cannot be used.
@@ -265,6 +292,20 @@ impl ObjectView for CachedObject {
             groups.extend(hosts.map(|host| format!("{name}={namespace}/{host}")));
         }
 
+        if self.spec["parentRef"].is_object() {
+            let gateway = target(&self.spec["parentRef"], self).to_string();
+
+            for listener in items(&self.spec["listeners"]) {
+                if let Some(protocol) = ListenerProtocol::of(listener) {
+                    let family = protocol.family();
+                    groups.insert(family.port_group(&gateway, listener));
+                    groups.insert(family.host_group(&gateway, listener, protocol.host(listener)));
+                }
+            }
+
+            groups.insert(format!("gateway={gateway}"));
+        }
+
         groups.into_iter().collect()
     }
 }
@@ -282,6 +323,9 @@ pub fn target(reference: &Value, from: &UntypedObject) -> ObjectKey {
 /// What a plan has read of a kind: the key of an object, a group, or all objects if the text is empty.
 pub type PlanDependency = (PlanInputKind, String);
 
+/// A Gateway or a ListenerSet.
+type ListenerSource = (PlanInputKind, ObjectKey);
+
 /// Gives one plan access to the caches, and records its dependencies.
 pub struct PlanContext<'a> {
     pub caches: &'a BTreeMap<PlanInputKind, Cache<CachedObject>>,
@@ -289,8 +333,8 @@ pub struct PlanContext<'a> {
     pub read: RefCell<BTreeSet<PlanDependency>>,
     /// Whether an object was not found because it cannot be decoded.
     pub has_gap: Cell<bool>,
-    /// Whether each listener of a Gateway admits the routes of a namespace.
-    pub admitted: RefCell<BTreeMap<(ObjectKey, String), Vec<bool>>>,
+    /// Whether each listener of an object admits the routes of a namespace.
+    pub admitted: RefCell<BTreeMap<(ListenerSource, String), Vec<bool>>>,
     /// The present configuration of the planned object, and the weight that its namespace leaves for a new one.
     pub stored: Option<Arc<CachedObject>>,
     pub weight_max: usize,

@@ -4,64 +4,41 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use json_tree::{Value, json};
-use netproxy::views::{UntypedObject, items, text};
+use netproxy::views::{UntypedObject, items, port, text};
 
-use super::attach::{self, ROUTES};
+use super::attach::{self, ListenerOwner};
 use super::budget::ConfigBudget;
-use super::context::{CachedObject, GATEWAY_GROUP, PlanContext, PlanInputKind, target};
+use super::context::{CachedObject, PlanContext};
+use super::fields::check_known;
+use super::listeners::{self, CheckedListener};
 use super::plan::{self, CONTROLLER, ConfigPlan, PlanProblem, condition, stated};
-use super::{settings, shares};
-use crate::config::{CertificateConfig, CompiledConfig, ListenerConfig};
+use super::{features, settings, shared_hosts, shares};
+use crate::config::{CompiledConfig, ListenerConfig, ListenerMode, is_udp};
+
+/// The listeners that ListenerSets add to one Gateway. With the longest hosts, they take three quarters of its configuration.
+const SET_LISTENERS_MAX: usize = 2000;
+/// The limit of the API.
+const ADDRESSES_MAX: usize = 16;
 
 pub fn class(context: &PlanContext<'_>, class: &UntypedObject) -> ConfigPlan {
     if class.spec["controllerName"] != CONTROLLER {
         return ConfigPlan::default();
     }
 
-    let accepted = condition(
-        context,
-        (class, &class.status),
-        "Accepted",
-        parameters(&class.spec).as_ref(),
-    );
+    let refusal = check_parameters(&class.spec).err();
+    let accepted = condition(context, (class, &class.status), "Accepted", refusal.as_ref());
+    let features: Vec<Value> = features::SUPPORTED
+        .iter()
+        .map(|name| json!({"name": name}))
+        .collect();
 
     ConfigPlan {
-        status: json!({"conditions": [accepted]}),
+        status: json!({"conditions": [accepted], "supportedFeatures": features}),
         ..ConfigPlan::default()
     }
 }
 
-fn parameters(holder: &Value) -> Option<PlanProblem> {
-    holder.get("parametersRef").map(|_| {
-        (
-            "InvalidParameters",
-            "this controller has no parameters; remove parametersRef".to_owned(),
-        )
-    })
-}
-
-/// Why a Gateway is not served at all.
-fn refusal(gateway: &UntypedObject) -> Option<PlanProblem> {
-    let addresses = items(&gateway.spec["addresses"]);
-
-    if addresses.len() > 1 || addresses.iter().any(|address| address["type"] != "IPAddress") {
-        return Some((
-            "UnsupportedAddress",
-            "at most one address of the type IPAddress is supported".to_owned(),
-        ));
-    }
-
-    if gateway.spec["tls"].is_object() {
-        return Some((
-            "Invalid",
-            "client certificates are not supported; remove spec.tls".to_owned(),
-        ));
-    }
-
-    parameters(&gateway.spec["infrastructure"])
-}
-
-pub fn gateway(context: &PlanContext<'_>, gateway: &UntypedObject) -> ConfigPlan {
+pub fn gateway(context: &PlanContext<'_>, gateway: &Arc<CachedObject>) -> ConfigPlan {
     if !attach::is_ours(context, gateway) {
         let class = text(&gateway.spec["gatewayClassName"]);
         let why = format!("its GatewayClass {class:.253} does not exist or belongs to another controller");
@@ -72,255 +49,296 @@ pub fn gateway(context: &PlanContext<'_>, gateway: &UntypedObject) -> ConfigPlan
         };
     }
 
-    let refusal = refusal(gateway);
-    let counts = attached(context, gateway);
-    let mut built = (CompiledConfig::of(gateway), ConfigBudget::default());
-    built.0.settings = settings::of_listeners(context);
+    let owner = ListenerOwner::of_gateway(gateway);
+    let refusal = check_gateway(gateway).err();
+    let mut listeners = CheckedListener::all(context, &owner);
+    let mut warnings = Vec::new();
 
-    // The fields around the lists.
-    let _ = built.1.take(&built.0);
-    let mut listeners = Vec::new();
+    let sets = owner.allowed_sets(context, &format!("gateway={}", gateway.metadata.key()));
+    let sets: Vec<_> = sets
+        .iter()
+        .filter_map(|set| ListenerOwner::of_set(context, set))
+        .collect();
+    let mut of_sets = Vec::new();
+    let mut attached_sets = 0;
 
-    for given in items(&gateway.spec["listeners"]) {
-        let mut status = listener(context, gateway, given, refusal.is_none().then_some(&mut built));
-        status["attachedRoutes"] = counts.get(text(&given["name"])).copied().unwrap_or(0).into();
-        listeners.push(status);
+    for set in sets.iter().filter(|_| refusal.is_none()) {
+        if of_sets.len() + set.listeners().len() > SET_LISTENERS_MAX {
+            let key = set.object.metadata.key();
+            let why = format!(
+                "ListenerSets can add {SET_LISTENERS_MAX} listeners, so {key} and the younger ones are not served"
+            );
+            warnings.push(("TooManyListeners", why));
+            break;
+        }
+
+        let added = CheckedListener::all(context, set);
+        attached_sets += usize::from(added.iter().any(CheckedListener::is_served));
+        of_sets.extend(added);
     }
 
-    let (config, excess) = match shares::admitted(context, built.0) {
-        Ok(config) => (config, None),
-        Err((_, why)) => (CompiledConfig::default(), Some(why)),
-    };
-
-    let address = gateway.spec["addresses"][0]["value"].clone();
-    let own = (gateway, &gateway.status);
-
-    let entries = plan::addresses(
-        context,
-        &plan::name_of(PlanInputKind::Gateway, &gateway.metadata.key()),
-    );
-
-    let accepted = match (
-        &refusal,
+    if refusal.is_some() {
+        let why = "the Gateway is not accepted";
         listeners
-            .iter()
-            .filter(|status| status["conditions"][0]["status"] == "True")
-            .count(),
-    ) {
-        (None, count) if count < listeners.len() => stated(
-            context,
-            own,
-            "Accepted",
-            (
-                count > 0,
-                "ListenersNotValid",
-                "see the conditions of the listeners",
-            ),
-        ),
-        _ => condition(context, own, "Accepted", refusal.as_ref()),
+            .iter_mut()
+            .for_each(|listener| listener.close(("Invalid", why.to_owned())));
+    }
+
+    let config = compiled(context, &owner, &mut listeners, &of_sets);
+    warnings.extend(shared_hosts::warnings(context, &config, &BTreeSet::new()));
+    let is_served = !config.listeners.is_empty();
+    let entries = plan::addresses(context, &owner.entrance());
+    let accepted = listeners.iter().filter(|listener| listener.is_accepted()).count();
+    let own = (&***gateway, &gateway.status);
+
+    let accepted = if refusal.is_none() && accepted < listeners.len() {
+        let said = (
+            accepted > 0,
+            "ListenersNotValid",
+            "see the conditions of the listeners",
+        );
+        stated(context, own, "Accepted", said)
+    } else {
+        condition(context, own, "Accepted", refusal.as_ref())
     };
 
-    let unprogrammed = match &entries {
-        _ if config.listeners.is_empty() => Some((
-            "Invalid",
-            excess.unwrap_or_else(|| "no listener is valid".to_owned()),
-        )),
-        Err(why) => Some((
-            "AddressNotAssigned",
-            why.clone()
-                .unwrap_or_else(|| "waiting for a load balancer".to_owned()),
-        )),
-        Ok(entries) if address.is_string() && entries.iter().all(|entry| entry["ip"] != address) => Some((
-            "AddressNotUsable",
-            format!("the load balancer has not assigned {address}"),
-        )),
-        Ok(_) => None,
+    let unprogrammed = if is_served {
+        check_addresses(gateway, &entries).err()
+    } else {
+        Some(("Invalid", "no listener is valid".to_owned()))
     };
+
+    let mut conditions = vec![
+        accepted,
+        condition(context, own, "Programmed", unprogrammed.as_ref()),
+    ];
+    conditions.extend(tls_conditions(context, gateway));
 
     let shown = |entry: &Value| match entry.get("ip") {
         Some(ip) => json!({"type": "IPAddress", "value": ip}),
         None => json!({"type": "Hostname", "value": entry["hostname"]}),
     };
 
-    // The API allows 16 addresses.
-    let addresses: Vec<Value> = entries.iter().flatten().take(16).map(shown).collect();
+    let addresses: Vec<Value> = entries.iter().flatten().take(ADDRESSES_MAX).map(shown).collect();
+    let statuses = listeners::statuses(context, &owner, &listeners);
 
-    let conditions = [
-        accepted,
-        condition(context, own, "Programmed", unprogrammed.as_ref()),
-    ];
+    let ports = |wants_udp: bool| -> BTreeSet<u16> {
+        let all = config.listeners.iter().map(|listener| &listener.address);
+        all.filter(|address| is_udp(address) == wants_udp)
+            .map(|address| address.1)
+            .collect()
+    };
 
     ConfigPlan {
-        ports: config
-            .listeners
-            .iter()
-            .map(|listener| listener.address.1)
-            .collect(),
-        config: (!config.listeners.is_empty()).then_some(config),
-        address,
-        status: json!({"addresses": addresses, "listeners": listeners, "conditions": conditions}),
+        ports: ports(false),
+        udp_ports: ports(true),
+        config: (is_served || !config.shared_hosts.is_empty()).then_some(config),
+        address: wanted_addresses(gateway).next().cloned().unwrap_or_default(),
+        status: json!({"addresses": addresses, "listeners": statuses, "attachedListenerSets": attached_sets, "conditions": conditions}),
+        warnings,
         ..ConfigPlan::default()
     }
 }
 
-/// The number of routes of each listener.
-fn attached<'a>(context: &PlanContext<'_>, gateway: &'a UntypedObject) -> BTreeMap<&'a str, usize> {
-    let key = gateway.metadata.key();
-    let mut counts = BTreeMap::new();
+/// Says why a Gateway is not served at all.
+pub fn check_gateway(gateway: &UntypedObject) -> Result<(), PlanProblem> {
+    let spec = &gateway.spec;
 
-    for kind in ROUTES {
-        for route in context.group(kind, &format!("parent={key}")) {
-            let parents = attach::parents(&route).filter(|parent| target(parent, &route) == key);
-
-            let places = parents.flat_map(|parent| {
-                attach::attach(context, gateway, (kind, &route), parent).unwrap_or_default()
-            });
-
-            for name in places
-                .map(|listener| text(&listener["name"]))
-                .collect::<BTreeSet<_>>()
-            {
-                *counts.entry(name).or_default() += 1;
-            }
-        }
-    }
-
-    counts
-}
-
-/// Adds a valid listener to the configuration, and returns its status.
-fn listener(
-    context: &PlanContext<'_>,
-    gateway: &UntypedObject,
-    given: &Value,
-    config: Option<&mut (CompiledConfig, ConfigBudget)>,
-) -> Value {
-    let compiled = attach::compiled(gateway, given);
-    let kinds = attach::kinds(given);
-    let conflicts = attach::conflicts(gateway, given);
-
-    let refusal = match attach::is_http(given) || attach::is_passthrough(given) {
-        true => conflicts.then(|| {
-            (
-                "ProtocolConflict",
-                "a listener with another protocol has this port".to_owned(),
-            )
-        }),
-        false if given["protocol"] == "TLS" => Some((
-            "UnsupportedValue",
-            "TLS is supported only with the mode Passthrough".to_owned(),
-        )),
-        false => Some((
-            "UnsupportedProtocol",
-            "only HTTP, HTTPS and TLS are supported".to_owned(),
-        )),
-    };
-
-    let secret = (given["protocol"] == "HTTPS")
-        .then(|| certificate(context, gateway, &given["tls"]["certificateRefs"][0]))
-        .transpose();
-
-    let has_other_kinds = items(&given["allowedRoutes"]["kinds"]).len() > kinds.len();
-
-    let unresolved = secret.clone().err().or_else(|| {
-        has_other_kinds.then(|| {
-            (
-                "InvalidRouteKinds",
-                "HTTP and HTTPS take HTTPRoute and GRPCRoute, and TLS takes TLSRoute".to_owned(),
-            )
-        })
-    });
-
-    let mut unprogrammed = Some(("Invalid", "see the other conditions".to_owned()));
-
-    if let (Some(config), None, Ok(secret), false) = (config, &refusal, secret, kinds.is_empty()) {
-        unprogrammed = add(config, compiled, secret.as_deref())
-            .err()
-            .map(|(_, why)| ("Invalid", why));
-    }
-
-    let own = (
-        gateway,
-        items(&gateway.status["listeners"])
-            .iter()
-            .find(|old| old["name"] == given["name"])
-            .unwrap_or(&Value::Null),
-    );
-
-    let conditions = [
-        condition(context, own, "Accepted", refusal.as_ref()),
-        condition(context, own, "ResolvedRefs", unresolved.as_ref()),
-        condition(context, own, "Programmed", unprogrammed.as_ref()),
-        stated(
-            context,
-            own,
-            "Conflicted",
-            (
-                conflicts,
-                if conflicts {
-                    "ProtocolConflict"
-                } else {
-                    "NoConflicts"
-                },
-                "",
-            ),
-        ),
-    ];
-
-    let kinds: Vec<Value> = kinds
+    if items(&spec["addresses"])
         .iter()
-        .map(|kind| json!({"group": GATEWAY_GROUP, "kind": kind.resource().kind}))
-        .collect();
-
-    json!({"name": given["name"], "supportedKinds": kinds, "conditions": conditions})
-}
-
-/// Adds a listener with its certificate, unless the configuration would be too large. Listeners of one port share a copy of a certificate.
-fn add(
-    (config, budget): &mut (CompiledConfig, ConfigBudget),
-    listener: ListenerConfig,
-    secret: Option<&CachedObject>,
-) -> Result<(), PlanProblem> {
-    let address = listener.address.clone();
-    let host = listener.host.clone();
-    let pair = secret.map(CachedObject::pair);
-
-    let known = config
-        .certificates
-        .iter()
-        .position(|known| known.address == address && pair.is_some_and(|pair| known.pair == pair));
-
-    // The second listener stands for the other fields of a certificate, which are shorter.
-    budget.take((&listener, &listener, pair.filter(|_| known.is_none())))?;
-
-    match (known, pair) {
-        (Some(at), _) => config.certificates[at].hosts.push(host),
-        (None, Some(pair)) => config.certificates.push(CertificateConfig {
-            address,
-            hosts: vec![host],
-            names: Vec::new(),
-            pair: pair.map(str::to_owned),
-        }),
-        (None, None) => {}
-    }
-
-    config.listeners.push(listener);
-    Ok(())
-}
-
-fn certificate(
-    context: &PlanContext<'_>,
-    gateway: &UntypedObject,
-    reference: &Value,
-) -> Result<Arc<CachedObject>, PlanProblem> {
-    if reference["group"] != "" || reference["kind"] != "Secret" {
+        .any(|address| !matches!(text(&address["type"]), "" | "IPAddress"))
+    {
         return Err((
-            "InvalidCertificateRef",
-            "certificateRefs must name a Secret".to_owned(),
+            "UnsupportedAddress",
+            "only addresses of the type IPAddress are supported".to_owned(),
         ));
     }
 
-    let key = target(reference, gateway);
-    plan::permitted(context, (PlanInputKind::Gateway, gateway), ("Secret", &key))?;
-    plan::certificate(context, &key)
+    for (given, known) in [
+        (
+            spec,
+            &[
+                "gatewayClassName",
+                "listeners",
+                "addresses",
+                "infrastructure",
+                "allowedListeners",
+                "tls",
+            ][..],
+        ),
+        (&spec["tls"], &["frontend", "backend"]),
+        (&spec["tls"]["frontend"], &["default", "perPort"]),
+        (&spec["tls"]["backend"], &["clientCertificateRef"]),
+    ] {
+        check_known(given, known).map_err(|(_, why)| ("Invalid", why))?;
+    }
+
+    check_parameters(&spec["infrastructure"])
+}
+
+/// Completes the configuration of a Gateway or a ListenerSet. If its namespace has no room for the certificates, it keeps
+/// its hosts, and refuses their handshakes.
+pub fn with_certificates(
+    context: &PlanContext<'_>,
+    mut config: CompiledConfig,
+    mut budget: ConfigBudget,
+    listeners: &mut [CheckedListener<'_>],
+) -> CompiledConfig {
+    let bare = CompiledConfig {
+        age: config.age.clone(),
+        listeners: config.listeners.clone(),
+        shared_hosts: config.shared_hosts.clone(),
+        settings: config.settings.clone(),
+        ..CompiledConfig::default()
+    };
+
+    for listener in &mut *listeners {
+        listener.add_certificate(&mut config, &mut budget);
+    }
+
+    shares::admitted(context, config).unwrap_or_else(|(_, why)| {
+        let bare = shares::admitted(context, bare).ok();
+
+        for listener in listeners {
+            if bare.is_none() || listener.has_certificate() {
+                listener.close(("Invalid", why.clone()));
+            }
+        }
+
+        bare.unwrap_or_default()
+    })
+}
+
+fn compiled(
+    context: &PlanContext<'_>,
+    owner: &ListenerOwner,
+    own: &mut [CheckedListener<'_>],
+    of_sets: &[CheckedListener<'_>],
+) -> CompiledConfig {
+    let mut config = CompiledConfig::of(&owner.gateway);
+    config.settings = settings::of_listeners(context);
+    config.shared_hosts = shared_hosts::claim_listeners(context, owner);
+    let mut open_ports = BTreeMap::new();
+
+    for listener in own.iter().chain(of_sets).filter(|listener| listener.is_served()) {
+        open_ports.extend(
+            listener
+                .config
+                .as_ref()
+                .map(|config| (config.address.clone(), config.is_tls)),
+        );
+    }
+
+    // A listener that serves nothing is included. Without it, a wider one of its port would get its hosts.
+    for listener in own
+        .iter()
+        .chain(of_sets)
+        .filter_map(|listener| listener.config.as_ref())
+    {
+        if open_ports.contains_key(&listener.address) {
+            config.listeners.push(listener.clone());
+        }
+    }
+
+    for given in owner
+        .listeners()
+        .iter()
+        .filter(|given| owner.compiled(given).is_none())
+    {
+        let address = (owner.entrance(), port(&given["port"]).unwrap_or_default());
+        let host = text(&given["hostname"]).to_owned();
+        let is_taken = config
+            .listeners
+            .iter()
+            .any(|other| other.address == address && other.host == host);
+
+        if let Some(&is_tls) = open_ports.get(&address).filter(|_| !is_taken) {
+            config.listeners.push(ListenerConfig {
+                address,
+                host,
+                is_tls,
+                mode: ListenerMode::Web,
+            });
+        }
+    }
+
+    let mut budget = ConfigBudget::default();
+    let _ = budget.take(&config);
+    let mut guarded = BTreeSet::new();
+
+    // If one does not fit, the certificates of the Gateway do not either.
+    for listener in own.iter().chain(of_sets).filter(|listener| listener.is_served()) {
+        if let (Some(place), Some(clients)) = (&listener.config, &listener.clients)
+            && guarded.insert(place.address.1)
+        {
+            let auth = (place.address.clone(), Arc::new(clients.compiled()));
+            config.client_auths.extend(budget.take(auth).ok());
+        }
+    }
+
+    with_certificates(context, config, budget, own)
+}
+
+fn check_parameters(holder: &Value) -> Result<(), PlanProblem> {
+    if holder["parametersRef"].is_null() {
+        return Ok(());
+    }
+
+    Err((
+        "InvalidParameters",
+        "this controller has no parameters; remove parametersRef".to_owned(),
+    ))
+}
+
+/// An entry without a value asks for any address.
+fn wanted_addresses(gateway: &UntypedObject) -> impl Iterator<Item = &Value> {
+    let all = items(&gateway.spec["addresses"]).iter();
+    all.map(|address| &address["value"])
+        .filter(|value| !text(value).is_empty())
+}
+
+fn check_addresses(
+    gateway: &UntypedObject,
+    entries: &Result<Vec<Value>, Option<String>>,
+) -> Result<(), PlanProblem> {
+    let wanted: Vec<&Value> = wanted_addresses(gateway).collect();
+
+    match (entries, &wanted[..]) {
+        (_, [_, _, ..]) => Err((
+            "AddressNotUsable",
+            "a Gateway can ask for one address only".to_owned(),
+        )),
+        (Err(None), _) => Err(("AddressNotAssigned", "waiting for a load balancer".to_owned())),
+        (Err(Some(why)), []) => Err(("AddressNotAssigned", why.clone())),
+        (Err(Some(why)), _) => Err(("AddressNotUsable", why.clone())),
+        (Ok(entries), [address]) if entries.iter().all(|entry| entry["ip"] != **address) => Err((
+            "AddressNotUsable",
+            format!("the load balancer has not assigned {address}"),
+        )),
+        (Ok(_), _) => Ok(()),
+    }
+}
+
+/// The conditions about `spec.tls`.
+fn tls_conditions(context: &PlanContext<'_>, gateway: &UntypedObject) -> Vec<Value> {
+    let own = (gateway, &gateway.status);
+    let frontend = &gateway.spec["tls"]["frontend"];
+    let of_ports = items(&frontend["perPort"]).iter().map(|entry| &entry["tls"]);
+    let mut all = of_ports.chain([&frontend["default"]]);
+    let mut conditions = Vec::new();
+
+    if let Some(found) = listeners::client_certificate(context, gateway) {
+        conditions.push(condition(context, own, "ResolvedRefs", found.err().as_ref()));
+    }
+
+    if all.any(|settings| settings["validation"]["mode"] == "AllowInsecureFallback") {
+        let said = (
+            true,
+            "ConfigurationChanged",
+            "clients without a valid certificate reach the backends",
+        );
+        conditions.push(stated(context, own, "InsecureFrontendValidationMode", said));
+    }
+
+    conditions
 }

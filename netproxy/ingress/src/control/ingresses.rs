@@ -30,6 +30,7 @@ fn listeners() -> [ListenerConfig; 2] {
         address: (INGRESS.to_owned(), port),
         host: String::new(),
         is_tls,
+        ..ListenerConfig::default()
     })
 }
 

@@ -24,8 +24,9 @@ pub struct ConfigPlan {
     pub config: Option<CompiledConfig>,
     /// Whether the stored configuration stays as it is, because the new one is too large.
     pub keeps_config: bool,
-    /// The ports of its entrance, if it has one.
+    /// The TCP and the UDP ports of its entrance, if it has one.
     pub ports: BTreeSet<u16>,
+    pub udp_ports: BTreeSet<u16>,
     /// The address that its entrance asks for.
     pub address: Value,
     /// The fields of its status that this controller sets.
@@ -33,6 +34,15 @@ pub struct ConfigPlan {
     pub warnings: Vec<PlanProblem>,
     /// Why an Ingress or a Gateway is not served. What its status has from an earlier plan is then withdrawn.
     pub disowned: Option<String>,
+}
+
+impl ConfigPlan {
+    /// The ports that its entrance can have together with other entrances.
+    pub fn shareable_ports(&self) -> BTreeSet<u16> {
+        let listeners = self.config.iter().flat_map(|config| &config.listeners);
+        let shareable = listeners.filter(|listener| listener.is_shareable());
+        shareable.map(|listener| listener.address.1).collect()
+    }
 }
 
 /// A reason and a message.
@@ -127,6 +137,35 @@ pub fn backend(
     })
 }
 
+/// Resolves a Service and the number of a UDP port.
+pub fn udp_backend(
+    context: &PlanContext<'_>,
+    key: &ObjectKey,
+    port: &Value,
+) -> Result<BackendConfig, PlanProblem> {
+    let service = context
+        .get(PlanInputKind::Service, key)
+        .ok_or_else(|| missing(key, "does not exist"))?;
+
+    if service.spec["type"] == "ExternalName" {
+        return Err(missing(
+            key,
+            "has the type ExternalName, which is not supported for UDP",
+        ));
+    }
+
+    let found = items(&service.spec["ports"])
+        .iter()
+        .find(|found| found["protocol"] == "UDP" && found["port"] == *port)
+        .ok_or_else(|| missing(key, &format!("has no UDP port {port}")))?;
+
+    Ok(BackendConfig {
+        service: key.to_string(),
+        port: text(&found["name"]).to_owned(),
+        ..BackendConfig::default()
+    })
+}
+
 fn backend_at(service: &CachedObject, port: &Value) -> Result<BackendConfig, PlanProblem> {
     let key = service.metadata.key();
 
@@ -177,6 +216,23 @@ pub fn certificate(context: &PlanContext<'_>, key: &ObjectKey) -> Result<Arc<Cac
         .ok_or_else(|| invalid("it does not exist"))?;
 
     secret.key_problem().map(invalid).map_or(Ok(secret), Err)
+}
+
+/// Resolves a ConfigMap with CAs.
+pub fn authorities(context: &PlanContext<'_>, key: &ObjectKey) -> Result<Arc<CachedObject>, PlanProblem> {
+    let invalid = |why: &str| {
+        (
+            "InvalidCACertificateRef",
+            format!("cannot use the ConfigMap {key}: {why}"),
+        )
+    };
+
+    let found = context
+        .get(PlanInputKind::ConfigMap, key)
+        .ok_or_else(|| invalid("it does not exist"))?;
+
+    found.authorities().map_err(invalid)?;
+    Ok(found)
 }
 
 /// Checks that a ReferenceGrant allows a reference to another namespace.

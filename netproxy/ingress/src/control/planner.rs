@@ -10,7 +10,7 @@ use super::claims::HostClaims;
 use super::context::{CachedObject, DependencyIndex, PlanContext, PlanInputKind};
 use super::plan::{self, CLASS, ConfigPlan};
 use super::shares::ConfigShares;
-use super::{backend_tls, gateways, ingresses, routes};
+use super::{backend_tls, gateways, ingresses, listener_sets, routes, shared_hosts};
 use crate::config::{CompiledConfig, INGRESS, SOURCE};
 
 pub struct IngressPlanner {
@@ -47,6 +47,7 @@ pub struct ObjectPlan {
     pub is_complete: bool,
     /// Whether the other configurations of its namespace leave too little room for it.
     pub lacks_room: bool,
+    pub reads_config_maps: bool,
 }
 
 impl IngressPlanner {
@@ -136,12 +137,14 @@ impl IngressPlanner {
             (PlanInputKind::Ingress, Some(object)) => Some(ingresses::ingress(&context, object)),
             (PlanInputKind::GatewayClass, Some(object)) => Some(gateways::class(&context, object)),
             (PlanInputKind::Gateway, Some(object)) => Some(gateways::gateway(&context, object)),
+            (PlanInputKind::ListenerSet, Some(object)) => Some(listener_sets::listener_set(&context, object)),
             (PlanInputKind::BackendTlsPolicy, Some(object)) => Some(backend_tls::policy(&context, object)),
             (_, Some(object)) => Some(routes::route(&context, kind, object)),
         });
 
         let read = context.read.into_inner();
         let is_complete = !context.has_gap.get() && read.iter().all(|(kind, _)| filled.contains(kind));
+        let reads_config_maps = read.iter().any(|(kind, _)| *kind == PlanInputKind::ConfigMap);
         readers.set(queued, if plan.is_some() { read } else { BTreeSet::new() });
         let plan = plan.unwrap_or_default();
         let lacks_room = context.lacks_room.get();
@@ -158,6 +161,7 @@ impl IngressPlanner {
             present,
             is_complete,
             lacks_room,
+            reads_config_maps,
         })
     }
 }
@@ -228,9 +232,12 @@ fn concerned(
         let config = new.as_ref().and_then(|secret| CompiledConfig::decode(secret));
         shares.set(name, config.as_ref());
 
-        if name.starts_with(INGRESS) {
-            keys = readers.of_topics(kind, claims.set(name, config.as_ref()));
-        }
+        let claiming = match config {
+            Some(config) if !name.starts_with(INGRESS) => Some(shared_hosts::as_ingress(&config)),
+            config => config,
+        };
+
+        keys = readers.of_topics(kind, claims.set(name, claiming.as_ref()));
     }
 
     for object in old.iter().chain(new) {

@@ -5,17 +5,18 @@ mod filters;
 mod matches;
 mod rules;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use netproxy::views::{UntypedObject, items};
 
+use super::attach::{self, ListenerOwner};
 use super::budget::{self, ConfigBudget};
-use super::context::{PlanContext, PlanInputKind, target};
+use super::context::{PlanContext, PlanInputKind};
 use super::plan::{self, ConfigPlan, PlanProblem};
 use super::withdrawal::NO_LONGER_SERVED;
-use super::{attach, shares};
+use super::{shared_hosts, shares};
 use crate::config::{CompiledConfig, EVERY_HOST, ListenerConfig, RouteConfig, RouteRule};
-use rules::RuleCompiler;
+use rules::{BackendAccess, RuleCompiler};
 
 /// The listeners that a route closes although its namespace has no room left. They fit into the bytes that are not counted.
 const FREE_LISTENERS_MAX: usize = 32;
@@ -27,36 +28,39 @@ struct AttachedRoute<'a> {
     context: &'a PlanContext<'a>,
     kind: PlanInputKind,
     route: &'a UntypedObject,
-    listeners: BTreeSet<ListenerConfig>,
+    listeners: BTreeMap<BackendAccess, BTreeSet<ListenerConfig>>,
 }
 
 pub fn route(context: &PlanContext<'_>, kind: PlanInputKind, route: &UntypedObject) -> ConfigPlan {
-    let mut listeners = BTreeSet::new();
-    let mut parents = Vec::new();
-
-    for parent in attach::parents(route) {
-        let gateway = context.get(PlanInputKind::Gateway, &target(parent, route));
-
-        let Some(gateway) = gateway.filter(|gateway| attach::is_ours(context, gateway)) else {
-            continue;
-        };
-
-        let attached = attach::attach(context, &gateway, (kind, route), parent);
-        listeners.extend(
-            attached
-                .iter()
-                .flatten()
-                .map(|listener| attach::compiled(&gateway, listener)),
-        );
-        parents.push((parent, attached.err()));
-    }
-
-    let attached = AttachedRoute {
+    let mut attached = AttachedRoute {
         context,
         kind,
         route,
-        listeners,
+        listeners: BTreeMap::new(),
     };
+
+    let mut parents = Vec::new();
+    let mut gateway_namespaces = BTreeSet::new();
+
+    for parent in items(&route.spec["parentRefs"]) {
+        let Some(owner) = ListenerOwner::of_parent(context, parent, route) else {
+            continue;
+        };
+
+        let found = owner.attach(context, (kind, route), parent);
+
+        for listener in found
+            .iter()
+            .flatten()
+            .filter_map(|listener| owner.compiled(listener))
+        {
+            let access = BackendAccess::of(kind, &owner.gateway, &listener);
+            attached.listeners.entry(access).or_default().insert(listener);
+        }
+
+        gateway_namespaces.insert(owner.gateway.metadata.namespace.clone());
+        parents.push((parent, found.err()));
+    }
 
     let mut compiler = RuleCompiler::new(context, kind, route);
     let mut refusal = None;
@@ -83,8 +87,9 @@ pub fn route(context: &PlanContext<'_>, kind: PlanInputKind, route: &UntypedObje
     let config = (config.matches() > 0).then_some(config);
     let mut warnings = Vec::new();
 
-    if config.is_some() {
+    if let Some(config) = &config {
         warnings.extend(refusal.iter().chain(&partial).cloned());
+        warnings.extend(shared_hosts::warnings(context, config, &gateway_namespaces));
     } else if context.stored.is_some() {
         let why = "Kontiki no longer serves this route, because no Gateway of its classes accepts it";
         warnings.push((NO_LONGER_SERVED, why.to_owned()));
@@ -102,46 +107,78 @@ pub fn route(context: &PlanContext<'_>, kind: PlanInputKind, route: &UntypedObje
 
 impl AttachedRoute<'_> {
     fn open(&self, compiler: &mut RuleCompiler<'_>) -> Result<CompiledConfig, PlanProblem> {
+        let given = items(&self.route.spec["rules"]);
         let mut budget = ConfigBudget::default();
-        let mut rules = Vec::new();
+        let mut routes = Vec::new();
 
-        for (position, given) in items(&self.route.spec["rules"]).iter().enumerate() {
-            rules.push(budget.take(compiler.rule(position, given))?);
+        // The status of a route without listeners still says what is wrong with its rules.
+        let detached = BTreeMap::from([(BackendAccess::default(), BTreeSet::new())]);
+        let groups = if self.listeners.is_empty() {
+            &detached
+        } else {
+            &self.listeners
+        };
+
+        for (access, listeners) in groups {
+            let mut route = RouteConfig::default();
+            compiler.access = access.clone();
+
+            for (position, rule) in given.iter().enumerate() {
+                route.rules.push(budget.take(compiler.rule(position, rule))?);
+            }
+
+            route.places = self.places(listeners.iter(), &mut budget)?;
+            routes.push(route);
         }
 
-        self.admitted(self.config(self.places(&mut budget)?, rules))
+        self.admitted(self.config(routes))
     }
 
     /// Closes as little as fits: the matches of the route, else its hosts, else its listeners.
     fn closed(&self) -> CompiledConfig {
-        let everything = || vec![RouteRule::closed(vec![matches::everything()])];
+        let listeners = || self.listeners.values().flatten();
 
-        if let Ok(places) = self.places(&mut ConfigBudget::default()) {
+        let closing = |places: RoutePlaces, matches| {
+            self.config(vec![RouteConfig {
+                places,
+                rules: vec![RouteRule::closed(matches)],
+                client_auth: None,
+            }])
+        };
+
+        if let Ok(places) = self.places(listeners(), &mut ConfigBudget::default()) {
             let given = items(&self.route.spec["rules"]).iter();
             let own = given.flat_map(|rule| matches::of_rule(rule).0);
-            let own = vec![RouteRule::closed(own.map(matches::without_patterns).collect())];
 
-            for rules in [own, everything()] {
-                if let Ok(config) = self.admitted(self.config(places.clone(), rules)) {
+            for matches in [
+                own.map(matches::without_patterns).collect(),
+                vec![matches::everything()],
+            ] {
+                if let Ok(config) = self.admitted(closing(places.clone(), matches)) {
                     return config;
                 }
             }
         }
 
         let whole = |count: usize| {
-            let listeners = self.listeners.iter().take(count);
-            let places = listeners.map(|listener| (listener.clone(), EVERY_HOST.to_owned()));
-            self.config(places.collect(), everything())
+            let places = listeners()
+                .take(count)
+                .map(|listener| (listener.clone(), EVERY_HOST.to_owned()));
+            closing(places.collect(), vec![matches::everything()])
         };
 
         self.admitted(whole(usize::MAX))
             .unwrap_or_else(|_| whole(FREE_LISTENERS_MAX))
     }
 
-    fn places(&self, budget: &mut ConfigBudget) -> Result<RoutePlaces, PlanProblem> {
+    fn places<'l>(
+        &self,
+        listeners: impl Iterator<Item = &'l ListenerConfig>,
+        budget: &mut ConfigBudget,
+    ) -> Result<RoutePlaces, PlanProblem> {
         let mut places = Vec::new();
 
-        for listener in &self.listeners {
+        for listener in listeners {
             for host in attach::hosts(self.route, &listener.host) {
                 places.push(budget.take((listener.clone(), host.to_owned()))?);
             }
@@ -150,19 +187,16 @@ impl AttachedRoute<'_> {
         Ok(places)
     }
 
-    fn config(&self, places: RoutePlaces, rules: Vec<RouteRule>) -> CompiledConfig {
+    fn config(&self, routes: Vec<RouteConfig>) -> CompiledConfig {
         let mut config = CompiledConfig::of(self.route);
+        let places = routes.iter().flat_map(|route| &route.places);
+        let places = places.map(|(listener, host)| (listener, host.as_str()));
+        config.shared_hosts = shared_hosts::claim(self.context, (self.kind, self.route), places);
 
-        let layer = match self.kind {
-            PlanInputKind::HttpRoute | PlanInputKind::GrpcRoute => &mut config.routes,
-            _ => &mut config.streams,
-        };
-
-        layer.push(RouteConfig {
-            places,
-            rules,
-            client_auth: None,
-        });
+        match self.kind {
+            PlanInputKind::HttpRoute | PlanInputKind::GrpcRoute => config.routes = routes,
+            _ => config.streams = routes,
+        }
 
         config
     }

@@ -1,11 +1,9 @@
 //! Writes what a plan asks for, where it differs from what exists.
 
-use std::collections::BTreeSet;
-
 use controller_runtime::{Client, DeleteOptions, PatchKind, ResourceType, failure};
 use json_tree::{Value, json};
-use netproxy::model::{BALANCER_CONDITION, INGRESS_NAMESPACE};
-use netproxy::views::{NAMESPACES, SERVICES, SLICES, UntypedObject, items, port};
+use netproxy::model::{BALANCER_CONDITION, INGRESS_NAMESPACE, SHARED_PROTOCOL};
+use netproxy::views::{NAMESPACES, SERVICES, SLICES, UntypedObject, items};
 
 use super::plan::ConfigPlan;
 use crate::config::{CompiledConfig, KEY, SECRETS, SOURCE};
@@ -52,17 +50,45 @@ fn slice_for_another_balancer(
     }))
 }
 
+fn entrance_ports(plan: &ConfigPlan) -> Vec<Value> {
+    let shareable = plan.shareable_ports();
+    let mut ports = Vec::new();
+
+    for port in &plan.ports {
+        let mut entry = json!({"name": format!("port-{port}"), "protocol": "TCP", "port": port});
+
+        if shareable.contains(port) {
+            entry["appProtocol"] = SHARED_PROTOCOL.into();
+        }
+
+        ports.push(entry);
+    }
+
+    for port in &plan.udp_ports {
+        ports.push(json!({"name": format!("udp-{port}"), "protocol": "UDP", "port": port}));
+    }
+
+    ports
+}
+
 impl PlanWriter<'_> {
     pub async fn entrance(&self, plan: &ConfigPlan, present: Option<&UntypedObject>) -> PlanWriteResult {
-        let ports = present
-            .iter()
-            .flat_map(|service| items(&service.spec["ports"]))
-            .filter_map(|entry| port(&entry["port"]));
+        let ports = entrance_ports(plan);
+
+        let has_ports = {
+            let same = |[one, other]: [&Value; 2]| {
+                ["port", "protocol", "appProtocol"]
+                    .iter()
+                    .all(|field| one[*field] == other[*field])
+            };
+            let old = present.map_or(&[][..], |service| items(&service.spec["ports"]));
+            old.len() == ports.len() && ports.iter().all(|new| old.iter().any(|old| same([old, new])))
+        };
 
         let has_address = present
             .is_none_or(|service| plan.address.is_null() || service.spec["loadBalancerIP"] == plan.address);
 
-        if ports.collect::<BTreeSet<_>>() == plan.ports && has_address {
+        if has_ports && has_address {
             let Some(slice) = present.and_then(slice_for_another_balancer) else {
                 return Ok(());
             };
@@ -70,17 +96,11 @@ impl PlanWriter<'_> {
             return self.apply(&SLICES, self.name, slice).await;
         }
 
-        if plan.ports.is_empty() {
+        if ports.is_empty() {
             return delete(self.client, &SERVICES, self.name).await;
         }
 
         self.namespace().await?;
-
-        let ports: Vec<Value> = plan
-            .ports
-            .iter()
-            .map(|port| json!({"name": format!("port-{port}"), "protocol": "TCP", "port": port}))
-            .collect();
 
         let mut spec = json!({"type": "LoadBalancer", "ipFamilyPolicy": "PreferDualStack", "ports": ports});
 
@@ -196,6 +216,7 @@ fn protection(config: &CompiledConfig) -> Option<&'static str> {
     let is_closed = config
         .routes
         .iter()
+        .chain(&config.streams)
         .flat_map(|route| &route.rules)
         .any(|rule| rule.is_closed);
 

@@ -1,6 +1,7 @@
 //! The connections of clients: TLS, the version of HTTP, and the limits of time and size.
 
 use std::io;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
@@ -26,11 +27,11 @@ use super::observed::ObservedStream;
 use super::relay::{ClientSession, IngressProxy};
 use super::rule::ActiveRule;
 use super::stream::{ByteStream, ClientStream, ReplayedStream};
-use super::table::RoutingTable;
+use super::table::{RoutingTable, TlsTarget};
 use super::workers::ProxyWorkers;
 use super::{opening, pool};
 use crate::certificates::PROVIDER;
-use crate::config::{INGRESS, ListenerAddress};
+use crate::config::{ListenerAddress, ListenerMode};
 
 /// Time for the first byte, the header of the PROXY protocol and the TLS handshake.
 const OPENING_MAX: Duration = Duration::from_secs(10);
@@ -101,6 +102,7 @@ pub async fn serve(
             worker: worker.clone(),
             address: address.clone(),
             peer: ForwardedClient::new(from.ip(), is_tls, &settings.trusted_proxies),
+            server_name: String::new(),
             settings,
             chain: (!is_tls).then(PresentedChain::default),
             state: Arc::default(),
@@ -137,19 +139,22 @@ async fn serve_connection(
     let deadline = Instant::now() + OPENING_MAX;
     let mut ahead = BytesMut::new();
 
-    let opened = closing.run_until_cancelled(TrackedStream::opened(
-        TcpStream::from_std(stream)?,
-        &connection,
-        OPENING_MAX,
-    ));
+    let stream = TcpStream::from_std(stream)?;
+    let is_plain = session.proxy.table.mode(&session.address, "") == ListenerMode::Plain;
+
+    // In some protocols of TCPRoutes, the server speaks first.
+    let stream = if is_plain {
+        TrackedStream::new(stream, &connection)
+    } else {
+        let opening = TrackedStream::opened(stream, &connection, OPENING_MAX);
+        closing
+            .run_until_cancelled(opening)
+            .await
+            .ok_or(io::ErrorKind::ConnectionAborted)??
+    };
 
     let meter = session.state.meter.clone();
-
-    let mut socket = ObservedStream(
-        opened.await.ok_or(io::ErrorKind::ConnectionAborted)??,
-        meter.clone(),
-    );
-
+    let mut socket = ObservedStream(stream, meter.clone());
     meter.attach(Some(&session.hold));
     meter.add_layer(HEAD_BYTES_MAX, 0);
 
@@ -160,39 +165,37 @@ async fn serve_connection(
             ForwardedClient::new(address, session.peer.is_https, &session.settings.trusted_proxies);
     }
 
-    let stream: Box<dyn ByteStream> = if session.peer.is_https {
+    let (stream, rule): (Box<dyn ByteStream>, _) = if session.peer.is_https {
         let name = timeout_at(deadline, Box::pin(opening::server_name(&mut socket, &mut ahead))).await??;
         let socket = ReplayedStream::new(ahead.freeze(), socket);
+        let target = session.proxy.table.tls_target(&session.address, &name);
+        let target =
+            target.ok_or_else(|| io::Error::other("the name has neither a certificate nor a TLSRoute"))?;
+        session.server_name = name;
 
-        if let Some(rule) = session.proxy.table.stream(&session.address, &name) {
-            let _busy = connection.busy();
-
-            session.state.silence_seconds.store(
-                rule.policy.config.read_seconds.unwrap_or(0),
-                std::sync::atomic::Ordering::Relaxed,
-            );
-
-            let stream = ClientStream::new(Box::new(socket), session.state.clone());
-            return Box::pin(pass_through(&session, &rule, stream)).await;
+        if target.stream.is_some() && !target.decrypts {
+            (Box::new(socket), target.stream)
+        } else {
+            meter.add_layer(HEAD_BYTES_MAX, 0);
+            let decrypted =
+                timeout_at(deadline, Box::pin(handshake(&mut session, tls, &target, socket))).await??;
+            (decrypted, target.stream)
         }
-
-        // The Gateway API wants a name without a route to be refused by closing, and not with an alert.
-        if session.address.0 != INGRESS
-            && !name.is_empty()
-            && session.proxy.table.certificate(&session.address, &name).is_none()
-        {
-            return Err(io::Error::other(
-                "the name has neither a certificate nor a TLSRoute",
-            ));
-        }
-
-        meter.add_layer(HEAD_BYTES_MAX, 0);
-        timeout_at(deadline, Box::pin(handshake(&mut session, tls, &name, socket))).await??
+    } else if is_plain {
+        let rule = session.proxy.table.stream(&session.address, "");
+        let rule = rule.ok_or_else(|| io::Error::other("the port has no TCPRoute"))?;
+        (Box::new(ReplayedStream::new(ahead.freeze(), socket)), Some(rule))
     } else {
-        Box::new(ReplayedStream::new(ahead.freeze(), socket))
+        (Box::new(ReplayedStream::new(ahead.freeze(), socket)), None)
     };
 
     let stream = ClientStream::new(stream, session.state.clone());
+
+    if let Some(rule) = rule {
+        let _busy = connection.busy();
+        return Box::pin(pass_on(&session, &rule, stream)).await;
+    }
+
     let session = Arc::new(session);
     let mut builder = auto::Builder::new(TokioExecutor::new());
     builder.http1().title_case_headers(true);
@@ -204,33 +207,43 @@ async fn serve_connection(
 
 async fn handshake(
     session: &mut ClientSession,
-    tls: Arc<ServerConfig>,
-    name: &str,
+    mut tls: Arc<ServerConfig>,
+    target: &TlsTarget,
     socket: impl ByteStream,
 ) -> io::Result<Box<dyn ByteStream>> {
-    let table = &session.proxy.table;
-    let address = &session.address;
-
-    let asking = table.verifier(address, name).map(|verifier| {
-        let mut config = tls_config(tls.cert_resolver.clone(), verifier);
+    if let Some(verifier) = &target.asking {
+        let mut config = tls_config(tls.cert_resolver.clone(), verifier.clone());
         listener::forbid_resumption(&mut config);
-        Arc::new(config)
-    });
+        tls = Arc::new(config);
+    }
 
-    let accepting = TlsAcceptor::from(asking.clone().unwrap_or(tls)).accept(socket);
+    // The proxy does not know the protocol of the backend of a TLSRoute.
+    if target.decrypts {
+        Arc::make_mut(&mut tls).alpn_protocols.clear();
+    }
 
-    let stream = match table.owner_of_slow_key(address, name) {
-        Some(namespace) => {
-            WorkBudget::new(&session.proxy.semaphore, &session.hold)
-                .handshake(&namespace, accepting)
-                .await?
-        }
+    let accepting = TlsAcceptor::from(tls).accept(socket);
+    let effort = WorkBudget::new(&session.proxy.semaphore, &session.hold);
+
+    let stream = match session
+        .proxy
+        .table
+        .owner_of_slow_key(&target.address, &session.server_name)
+    {
+        Some(namespace) => effort.handshake(&namespace, accepting).await?,
         None => accepting.await?,
     };
 
-    session.chain =
-        asking.map(|_| PresentedChain::new(stream.get_ref().1.peer_certificates().unwrap_or_default()));
+    let chain = PresentedChain::new(stream.get_ref().1.peer_certificates().unwrap_or_default());
 
+    if let Some(port) = &target.required {
+        let verified = chain
+            .verified_by((&effort, &port.namespace), &port.verifier)
+            .await;
+        verified.map_err(|(_, why)| io::Error::other(why.trim_end()))?;
+    }
+
+    session.chain = target.asking.is_some().then_some(chain);
     Ok(Box::new(stream))
 }
 
@@ -248,13 +261,15 @@ pub fn tls_config(
     config
 }
 
-/// Connects a client with a backend that terminates TLS itself.
-async fn pass_through(session: &ClientSession, rule: &ActiveRule, stream: ClientStream) -> io::Result<()> {
+/// Connects a client with a backend, without reading what they send.
+async fn pass_on(session: &ClientSession, rule: &ActiveRule, stream: ClientStream) -> io::Result<()> {
     if rule.config.is_closed || !rule.policy.config.access.admits(session.peer.address) {
         return Err(io::ErrorKind::PermissionDenied.into());
     }
 
     let namespace = &rule.policy.tenant.name;
+    let silence_seconds = rule.policy.config.read_seconds.unwrap_or(0);
+    session.state.silence_seconds.store(silence_seconds, Relaxed);
     session.state.meter.add_layer(0, 0);
     session.hold.assign(namespace);
     session.hold.take_slot();
@@ -267,8 +282,21 @@ async fn pass_through(session: &ClientSession, rule: &ActiveRule, stream: Client
         .ok_or(io::ErrorKind::NotFound)?;
 
     for address in addresses.in_turn().take(pool::ATTEMPTS_MAX) {
-        if let Ok(Ok(backend)) = timeout(pool::CONNECT_MAX, pool::connect(address)).await {
-            listener::relay(stream, backend).await;
+        let connecting = async {
+            let plain = pool::connect(address).await?;
+
+            let Some(tls) = &backend.tls else {
+                return io::Result::<Box<dyn ByteStream>>::Ok(Box::new(plain));
+            };
+
+            let effort = WorkBudget::new(&session.proxy.semaphore, &session.hold);
+            let encrypted = effort.handshake(namespace, tls.connect(plain, false)?).await?;
+            session.state.meter.add_layer(0, 0);
+            Ok(Box::new(encrypted) as Box<dyn ByteStream>)
+        };
+
+        if let Ok(Ok(connected)) = timeout(pool::CONNECT_MAX, connecting).await {
+            listener::relay(stream, connected).await;
             return Ok(());
         }
     }
@@ -281,14 +309,12 @@ struct CertificateResolver(Arc<RoutingTable>, ListenerAddress);
 
 impl ResolvesServerCert for CertificateResolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        let found = self.0.certificate(
-            &self.1,
-            hello.server_name().unwrap_or_default().trim_end_matches('.'),
-        );
+        let name = hello.server_name().unwrap_or_default().trim_end_matches('.');
+        let address = self.0.tls_entrance(&self.1, name)?;
 
-        found.or_else(|| {
+        self.0.certificate(&address, name).or_else(|| {
             self.0
-                .listener(&self.1)?
+                .listener(&address)?
                 .1
                 .has_fallback_certificate
                 .then(|| FALLBACK.clone())?

@@ -31,7 +31,7 @@ use super::forwarded::ForwardedClient;
 use super::memory::{self, HEAD_BYTES_MAX, REQUEST_BYTES};
 use super::refusal::{self, BUSY, CLOSED, INVALID, ProxyRefusal, TOO_LARGE};
 use super::resolver::{self, ExternalResolver};
-use super::routing::{PathReadings, SelectedRule};
+use super::routing::{PathReadings, RequestPlace, SelectedRule};
 use super::rule::{ActiveBackend, ActiveRule};
 use super::stream::{ResponseGuard, StreamState};
 use super::table::RoutingTable;
@@ -44,6 +44,8 @@ use crate::config::{ACME_PATH, INGRESS, ListenerAddress, ListenerSettings};
 const CLIENTS_MAX: usize = 17_500;
 /// The memory and the number of mirrored requests at a time.
 const MIRRORED_MAX: (usize, usize) = (32 << 20, 512);
+/// The clients of UDP at a time. Each has a socket of its own.
+const FLOWS_MAX: usize = 8192;
 /// hyper's window for the uploads of a connection in HTTP/2.
 const WINDOW_BYTES: usize = 1 << 20;
 /// The longest name of DNS with a port. Each of its domains is looked up.
@@ -63,6 +65,8 @@ pub struct IngressProxy {
     /// The threads for costly work.
     pub semaphore: FairSemaphore,
     mirrors: CapacityPool,
+    /// The slots of the clients of UDP.
+    pub flows: CapacityPool,
     logs_requests: bool,
 }
 
@@ -73,6 +77,8 @@ pub struct ClientSession {
     pub address: ListenerAddress,
     pub settings: Arc<ListenerSettings>,
     pub peer: ForwardedClient,
+    /// The name in the handshake; empty if there is none.
+    pub server_name: String,
     /// `None` if the handshake has not asked for a certificate.
     pub chain: Option<PresentedChain>,
     pub state: Arc<StreamState>,
@@ -122,6 +128,7 @@ impl IngressProxy {
             capacity: CapacityPool::new(memory::room_bytes(), clients_max - clients_max / 16),
             semaphore: effort::semaphore(),
             mirrors: CapacityPool::new(MIRRORED_MAX.0, share_of_files(MIRRORED_MAX.1, 16)),
+            flows: CapacityPool::new(usize::MAX, share_of_files(FLOWS_MAX, 8)),
             logs_requests,
         }
     }
@@ -135,6 +142,14 @@ impl IngressProxy {
 }
 
 impl ClientSession {
+    fn place<'a>(&'a self, host: &'a str) -> RequestPlace<'a> {
+        RequestPlace {
+            address: &self.address,
+            host,
+            server_name: &self.server_name,
+        }
+    }
+
     /// hyper looks for the end of the connection before it polls the result, and moves the result several times.
     pub fn answer(self: &Arc<Self>, request: Request<Incoming>) -> BoxFuture<'static, Response<ProxyBody>> {
         let (mut head, body) = request.into_parts();
@@ -268,14 +283,14 @@ impl ClientSession {
             .proxy
             .challenges
             .answer(host, head.uri.path())
-            .filter(|_| self.address.0 == INGRESS)
+            .filter(|_| self.address.0 == INGRESS || self.proxy.table.is_shared(&self.address))
         {
             return Ok((refusal::text(StatusCode::OK, text), ""));
         }
 
         let found = SelectedRule::find(
             (&self.proxy.table, effort),
-            (&self.address, host),
+            self.place(host),
             head,
             PathReadings::All,
         )
@@ -371,6 +386,10 @@ impl RoutedRequest<'_, '_> {
 
         if let Some(verifier) = &self.rule.verifier {
             Box::pin(self.check_certificate(verifier)).await?;
+        }
+
+        if let Some(verifier) = &self.routed.verifier {
+            Box::pin(self.check_certificate_of_port(verifier)).await?;
         }
 
         if has_cors && cors::is_preflight(self.head) {

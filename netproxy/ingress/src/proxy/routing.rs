@@ -6,16 +6,20 @@ use std::sync::Arc;
 use http::request::Parts;
 use values::patterns::{MatchBudget, SearchStopped};
 
+use super::client_tls::ClientVerifier;
 use super::edit;
 use super::effort::WorkBudget;
-use super::refusal::{INVALID, NO_RULE, ProxyRefusal};
+use super::refusal::{CLOSED, INVALID, MISDIRECTED, NO_RULE, ProxyRefusal};
 use super::rule::ActiveRule;
-use super::table::{HostRules, MatchedRule, RoutingTable, SearchExhausted, select};
-use crate::config::{INGRESS, ListenerAddress, PathKind, RouteMatch};
+use super::table::{Candidate, HostRules, MatchedRule, RoutingTable, SearchExhausted, precedence, select_of};
+use crate::config::{ACME_PATH, INGRESS, ListenerAddress, PathKind, RouteMatch};
 
 /// The rule of a request.
 pub struct SelectedRule {
     pub rule: Arc<ActiveRule>,
+    pub is_of_gateway: bool,
+    /// What the port of its Gateway demands of the certificates of clients.
+    pub verifier: Option<Arc<ClientVerifier>>,
     index: usize,
     /// The path that the pattern has matched, and the groups in it that templates use.
     groups: Option<(String, Vec<Range<usize>>)>,
@@ -30,40 +34,132 @@ pub enum PathReadings {
     All,
 }
 
+/// Where a request has arrived, and what it asks for.
+#[derive(Clone, Copy)]
+pub struct RequestPlace<'a> {
+    pub address: &'a ListenerAddress,
+    pub host: &'a str,
+    /// The name in the handshake of its connection.
+    pub server_name: &'a str,
+}
+
 impl SelectedRule {
+    /// On a shared port, a host can have rules at several entrances.
     pub async fn find(
-        (table, effort): (&Arc<RoutingTable>, &WorkBudget<'_>),
-        (address, host): (&ListenerAddress, &str),
+        means: (&Arc<RoutingTable>, &WorkBudget<'_>),
+        place: RequestPlace<'_>,
         head: &Parts,
         readings: PathReadings,
     ) -> Result<Self, ProxyRefusal> {
-        let readings = match readings {
-            PathReadings::All if address.0 != INGRESS => PathReadings::Restricted,
-            readings => readings,
+        let table = means.0;
+        let is_challenge = head.uri.path().starts_with(ACME_PATH);
+
+        let Some(candidates) = table.candidates(place.address, place.host, is_challenge) else {
+            return Self::find_at(means, (place, None), head, readings).await;
         };
 
-        let namespace = match effort
-            .inline(|budget| table.with_hosts(address, host, |hosts| route(hosts, head, readings, budget)))
-        {
-            Ok(routed) => return routed,
-            Err(SearchExhausted(namespace)) => namespace,
-        };
+        let mut best: Option<Self> = None;
+        let mut refusal = NO_RULE;
 
-        let table = table.clone();
-        let address = address.clone();
-        let host = host.to_owned();
-        let head = head.clone();
+        for Candidate { address, namespace } in &candidates {
+            let place = RequestPlace { address, ..place };
 
-        let searching = effort.pooled(&namespace, move |budget| {
-            // The table stays unlocked meanwhile: a waiting change would make all requests wait.
-            let kept: Vec<_> =
-                table.with_hosts(&address, &host, |hosts| hosts.iter().copied().cloned().collect());
+            best = match (
+                best,
+                Self::find_at(means, (place, namespace.as_deref()), head, readings).await,
+            ) {
+                (best, Err(NO_RULE)) => best,
+                // A Gateway without rules for the host has none that the request could evade.
+                (best, Err(MISDIRECTED))
+                    if table.with_hosts(address, place.host, |hosts| hosts.is_empty()) =>
+                {
+                    refusal = MISDIRECTED;
+                    best
+                }
+                (None, found) => Some(found?),
+                (Some(best), found) => Some(best.or_better(found?)?),
+            };
 
-            route(&kept.iter().collect::<Vec<_>>(), &head, readings, budget)
-                .map_err(|_| SearchStopped::Exceeded)
+            // The client certificates of an Ingress protect all paths of its host.
+            if address.0 == INGRESS && table.verifier(address, place.host).is_some() {
+                break;
+            }
+        }
+
+        best.ok_or(refusal)
+    }
+
+    async fn find_at(
+        (table, effort): (&Arc<RoutingTable>, &WorkBudget<'_>),
+        (place, namespace): (RequestPlace<'_>, Option<&str>),
+        head: &Parts,
+        mut readings: PathReadings,
+    ) -> Result<Self, ProxyRefusal> {
+        let RequestPlace {
+            address,
+            host,
+            server_name,
+        } = place;
+        let is_of_gateway = address.0 != INGRESS;
+        let mut verifier = None;
+
+        if is_of_gateway {
+            verifier = table
+                .check_handshake(address, host, server_name)
+                .map_err(|_| MISDIRECTED)?;
+
+            if readings == PathReadings::All {
+                readings = PathReadings::Restricted;
+            }
+        }
+
+        let quick = effort.inline(|budget| {
+            table.with_hosts(address, host, |hosts| {
+                route((hosts, namespace), head, readings, budget)
+            })
         });
 
-        Box::pin(searching).await?
+        let found = match quick {
+            Ok(routed) => routed?,
+            Err(SearchExhausted(costly)) => {
+                let table = table.clone();
+                let address = address.clone();
+                let host = host.to_owned();
+                let namespace = namespace.map(str::to_owned);
+                let head = head.clone();
+
+                let searching = effort.pooled(&costly, move |budget| {
+                    // The table stays unlocked meanwhile: a waiting change would make all requests wait.
+                    let kept: Vec<_> =
+                        table.with_hosts(&address, &host, |hosts| hosts.iter().copied().cloned().collect());
+                    let hosts: Vec<_> = kept.iter().collect();
+
+                    route((&hosts, namespace.as_deref()), &head, readings, budget)
+                        .map_err(|_| SearchStopped::Exceeded)
+                });
+
+                Box::pin(searching).await??
+            }
+        };
+
+        Ok(Self {
+            is_of_gateway,
+            verifier,
+            ..found
+        })
+    }
+
+    /// Chooses between the rules of two entrances. Neither takes a request that the other would check.
+    fn or_better(self, other: Self) -> Result<Self, ProxyRefusal> {
+        let restricts = |one: &Self| one.rule.restricts() || one.verifier.is_some();
+
+        match (restricts(&self), restricts(&other)) {
+            (true, true) => Err(CLOSED),
+            (true, false) => Ok(self),
+            (false, true) => Ok(other),
+            (false, false) if precedence(other.matched()) > precedence(self.matched()) => Ok(other),
+            (false, false) => Ok(self),
+        }
     }
 
     pub fn matched(&self) -> &RouteMatch {
@@ -82,13 +178,13 @@ impl SelectedRule {
 }
 
 fn route(
-    hosts: &[&Arc<HostRules>],
+    (hosts, namespace): (&[&Arc<HostRules>], Option<&str>),
     head: &Parts,
     readings: PathReadings,
     budget: &mut MatchBudget<'_>,
 ) -> Result<Result<SelectedRule, ProxyRefusal>, SearchExhausted> {
     let path = edit::merged(head.uri.path());
-    let mut find = |path: &str| select(hosts, path, head, budget);
+    let mut find = |path: &str| select_of(namespace, hosts, path, head, budget);
 
     let chosen = match (find(&path)?, readings) {
         (chosen, PathReadings::Literal) => chosen.ok_or(NO_RULE),
@@ -131,7 +227,13 @@ fn route(
         });
     }
 
-    Ok(Ok(SelectedRule { rule, index, groups }))
+    Ok(Ok(SelectedRule {
+        rule,
+        is_of_gateway: false,
+        verifier: None,
+        index,
+        groups,
+    }))
 }
 
 /// Backends read some paths in several ways. If one reading leads to a rule with restrictions, that rule applies.
@@ -164,6 +266,8 @@ fn strictest(
         match &chosen {
             // nginx selects rules by the first reading.
             None if index == 0 && wanted == PathReadings::All => chosen = Some(other),
+            // Another entrance of the port may have a wider rule.
+            None if other.0.restricts() => chosen = Some(other),
             Some((rule, _)) if other.0.restricts() && (!rule.restricts() || other.0.config.is_closed) => {
                 chosen = Some(other)
             }

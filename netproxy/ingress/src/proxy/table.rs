@@ -1,7 +1,9 @@
 //! The listeners, certificates and rules of all configurations, by listener address and host. The cost of a change depends only
 //! on the number of hosts that the changed configuration names.
 
+mod handshake;
 mod host;
+mod sharing;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::Hash;
@@ -16,10 +18,15 @@ use super::client_tls::ClientVerifier;
 use super::rule::{ActiveRule, RuleBuilder, Tenant};
 use crate::certificates;
 use crate::config::{
-    CompiledConfig, EVERY_HOST, INGRESS, ListenerAddress, ListenerSettings, MATCHES_MAX, RouteConfig,
+    CompiledConfig, EVERY_HOST, INGRESS, ListenerAddress, ListenerConfig, ListenerSettings, MATCHES_MAX,
+    RouteConfig,
 };
-pub use host::HostRules;
+use handshake::PortVerifier;
+pub use handshake::TlsTarget;
 use host::ServedNamespaces;
+pub use host::{HostRules, precedence};
+pub use sharing::Candidate;
+use sharing::SharedPorts;
 
 /// The positions in [`AddressTable::rules`].
 const REQUESTS: usize = 0;
@@ -33,6 +40,7 @@ const QUICK_KEY_BYTES_MAX: usize = 450;
 #[derive(Default)]
 pub struct RoutingTable {
     tables: RwLock<AddressTables>,
+    shared: RwLock<SharedPorts>,
     tenants: Mutex<HashMap<String, Weak<Tenant>>>,
 }
 
@@ -45,8 +53,10 @@ pub struct SearchExhausted(pub Arc<str>);
 /// The keys are hosts. That of a wildcard is its domain with the dot, so that a lookup builds no string.
 #[derive(Default)]
 struct AddressTable {
-    /// Whether each listener has TLS.
-    listeners: HashMap<String, bool>,
+    listeners: HashMap<String, ListenerConfig>,
+    port_verifier: Option<PortVerifier>,
+    /// The certificates that replace the next two if the port has a verifier.
+    guarded: CertificatesByHost,
     /// By the hosts that objects list for them.
     certificates: CertificatesByHost,
     /// Those without listed hosts, by the names that they contain.
@@ -122,9 +132,35 @@ impl AddressTable {
             .filter_map(move |key| hosts?.get(key))
     }
 
-    /// The most specific certificate for a host. Any namespace can put any name into a certificate, so a name counts only for
-    /// the namespace that has the host, or while none has it.
+    /// The most specific listener for a host.
+    fn listener(&self, address: &ListenerAddress, host: &str) -> Option<&ListenerConfig> {
+        keys(address, host).find_map(|key| self.listeners.get(key))
+    }
+
+    /// A listener of a Gateway has only its own certificate, so one that cannot be served never borrows that of a wider one.
     fn certificate(&self, address: &ListenerAddress, host: &str) -> Option<&OwnedEntry<Arc<CertifiedKey>>> {
+        if address.0 == INGRESS {
+            return self
+                .own_certificate(address, host)
+                .or_else(|| self.certificates.get("")?.first());
+        }
+
+        let certificates = match self.port_verifier {
+            Some(_) => &self.guarded,
+            None => &self.certificates,
+        };
+
+        let listener = keys(address, host).find(|key| self.listeners.contains_key(*key))?;
+        certificates.get(listener)?.first()
+    }
+
+    /// The most specific certificate of an Ingress for a host. Any namespace can put any name into a certificate, so a name
+    /// counts only for the namespace that has the host, or while none has it.
+    fn own_certificate(
+        &self,
+        address: &ListenerAddress,
+        host: &str,
+    ) -> Option<&OwnedEntry<Arc<CertifiedKey>>> {
         let specific = || keys(address, host).filter(|key| !key.is_empty());
         let listed = |key: &str| self.certificates.get(key)?.first();
         let routed = |key: &str| self.rules[REQUESTS].get("")?.get(key)?.holder();
@@ -151,7 +187,6 @@ impl AddressTable {
                     .filter(|_| holder.is_none())
                     .find_map(|key| self.named.get(key)?.first())
             })
-            .or_else(|| listed(""))
     }
 }
 
@@ -221,32 +256,58 @@ impl RoutingTable {
             new.streams.clear();
         }
 
+        let holds = [old, &new].map(sharing::holds_of);
         let owner = Arc::new(ConfigOwner::of(name, &new));
         let settings = Arc::new(new.settings);
         let mut builder = RuleBuilder::new(new.policy, self.tenant(&owner.namespace));
         let layers = [&mut new.routes, &mut new.streams].map(|routes| matches_by_place(routes, &mut builder));
 
-        let certified: Vec<_> = new
-            .certificates
+        let open = new.certificates.iter().map(|given| (given, false));
+
+        let certified: Vec<_> = open
+            .chain(new.guarded_certificates.iter().map(|given| (given, true)))
+            .filter_map(|(given, is_guarded)| {
+                Some((given, is_guarded, certificates::certified(&given.pair).ok()?))
+            })
+            .collect();
+
+        let verifiers: Vec<_> = new
+            .client_auths
             .iter()
-            .filter_map(|given| Some((given, certificates::certified(&given.pair).ok()?)))
+            .filter_map(|(address, auth)| Some((address, ClientVerifier::new(auth).ok()?)))
             .collect();
 
         let mut tables = self.write();
         remove_listeners(&mut tables, name, old);
 
+        // No request sees the new hosts before the new rules, which the lock of the tables still hides.
+        let [old_holds, new_holds] = holds;
+        self.shared
+            .write()
+            .unwrap_or_else(PoisonError::into_inner)
+            .replace(old_holds, new_holds);
+
         for listener in new.listeners {
-            let table = tables.entry(listener.address).or_default();
-            table.listeners.insert(key(&listener.host), listener.is_tls);
+            let table = tables.entry(listener.address.clone()).or_default();
+            table.listeners.insert(key(&listener.host), listener);
             table.settings = settings.clone();
         }
 
-        for (given, value) in certified {
+        for (address, verifier) in verifiers {
+            tables.entry(address.clone()).or_default().port_verifier = Some(PortVerifier {
+                verifier: Arc::new(verifier),
+                namespace: owner.namespace.as_str().into(),
+            });
+        }
+
+        for (given, is_guarded, value) in certified {
             for (hosts, is_listed) in [(&given.hosts, true), (&given.names, false)] {
                 for host in hosts {
                     let table = tables.entry(given.address.clone()).or_default();
 
-                    let all = if is_listed {
+                    let all = if is_guarded {
+                        &mut table.guarded
+                    } else if is_listed {
                         &mut table.certificates
                     } else {
                         &mut table.named
@@ -320,6 +381,32 @@ impl RoutingTable {
         }
     }
 
+    /// Sets the addresses that share their ports with each other.
+    pub fn share(&self, addresses: BTreeSet<ListenerAddress>) {
+        self.shared
+            .write()
+            .unwrap_or_else(PoisonError::into_inner)
+            .set_entrances(addresses);
+    }
+
+    pub fn is_shared(&self, address: &ListenerAddress) -> bool {
+        self.shared
+            .read()
+            .unwrap_or_else(PoisonError::into_inner)
+            .is_shared(address)
+    }
+
+    /// The entrances for a host, or `None` if this address serves all hosts itself.
+    pub fn candidates(
+        &self,
+        address: &ListenerAddress,
+        host: &str,
+        is_challenge: bool,
+    ) -> Option<Vec<Candidate>> {
+        let shared = self.shared.read().unwrap_or_else(PoisonError::into_inner);
+        shared.candidates(address, host, is_challenge)
+    }
+
     /// The number of entries for rules, and for certificates.
     pub fn size(&self) -> (usize, usize) {
         let tables = self.read();
@@ -334,7 +421,8 @@ impl RoutingTable {
             rules.map(|rules| rules.size()).sum(),
             tables
                 .values()
-                .flat_map(|table| table.certificates.values().chain(table.named.values()))
+                .flat_map(|table| [&table.certificates, &table.guarded, &table.named])
+                .flat_map(HashMap::values)
                 .map(Vec::len)
                 .sum(),
         )
@@ -344,7 +432,7 @@ impl RoutingTable {
     pub fn listener(&self, address: &ListenerAddress) -> Option<(bool, Arc<ListenerSettings>)> {
         self.read()
             .get(address)
-            .and_then(|table| Some((*table.listeners.values().next()?, table.settings.clone())))
+            .and_then(|table| Some((table.listeners.values().next()?.is_tls, table.settings.clone())))
     }
 
     pub fn certificate(&self, address: &ListenerAddress, host: &str) -> Option<Arc<CertifiedKey>> {
@@ -386,7 +474,7 @@ impl RoutingTable {
             .cloned()
     }
 
-    /// The rule that passes on the TLS connections for a host. The wildcard of an Ingress takes no name that has its own rules.
+    /// The rule that gets the connections for a host. The wildcard of an Ingress takes no name that has its own rules.
     pub fn stream(&self, address: &ListenerAddress, host: &str) -> Option<Arc<ActiveRule>> {
         let tables = self.read();
         let table = tables.get(address)?;
@@ -427,8 +515,19 @@ pub fn select(
     request: &Parts,
     budget: &mut MatchBudget<'_>,
 ) -> Result<Option<MatchedRule>, SearchExhausted> {
+    select_of(None, hosts, path, request, budget)
+}
+
+/// Like [`select`], among the rules of one namespace if it is given.
+pub fn select_of(
+    namespace: Option<&str>,
+    hosts: &[&Arc<HostRules>],
+    path: &str,
+    request: &Parts,
+    budget: &mut MatchBudget<'_>,
+) -> Result<Option<MatchedRule>, SearchExhausted> {
     let mut fallback = None;
-    let mut keeper = None;
+    let mut keeper = namespace;
 
     for rules in hosts {
         let served = ServedNamespaces {
@@ -500,6 +599,7 @@ fn change_address(
 
         table.listeners.is_empty()
             && table.certificates.is_empty()
+            && table.guarded.is_empty()
             && table.named.is_empty()
             && table.rules.iter().all(HashMap::is_empty)
     });
@@ -508,7 +608,18 @@ fn change_address(
 /// Removes the listeners and the certificates of a configuration.
 fn remove_listeners(tables: &mut AddressTables, name: &str, old: &CompiledConfig) {
     for listener in &old.listeners {
-        change_address(tables, &listener.address, |table| table.listeners.clear());
+        change_address(tables, &listener.address, |table| {
+            table.listeners.clear();
+            table.port_verifier = None;
+        });
+    }
+
+    for certificate in &old.guarded_certificates {
+        change_address(tables, &certificate.address, |table| {
+            for host in &certificate.hosts {
+                prune(&mut table.guarded, &key(host), |entries| without(entries, name));
+            }
+        });
     }
 
     for certificate in &old.certificates {

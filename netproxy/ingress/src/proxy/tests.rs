@@ -6,6 +6,7 @@ mod cluster;
 mod connections;
 mod gateways;
 mod limits;
+mod listeners;
 mod nginx;
 mod traffic;
 

@@ -1,28 +1,55 @@
 //! Compiles the rules of a route, and resolves their backends. A rule that asks for something unsupported is closed.
 
+use std::collections::BTreeMap;
+
+use controller_runtime::ObjectKey;
 use json_tree::Value;
 use netproxy::views::{self, UntypedObject, items, text};
 
 use super::{filters, matches};
-use crate::config::{BackendConfig, RetryConfig, RouteMatch, RouteRule};
-use crate::control::backend_tls;
+use crate::config::{
+    BackendConfig, BackendTls, ListenerConfig, ListenerMode, RetryConfig, RouteMatch, RouteRule,
+};
 use crate::control::context::{PlanContext, PlanInputKind, target};
 use crate::control::fields::{check_known, unsupported};
 use crate::control::plan::{self, PlanProblem};
+use crate::control::{backend_tls, listeners};
 
 /// Each repetition multiplies the load on a backend that is already failing.
 const RETRIES_MAX: u64 = 10;
 /// The pause before a repetition if the rule names none, as in Envoy.
 const BACKOFF_MS: u64 = 25;
 
+/// How the backends are reached from a listener. Listeners that differ in it get their own copies of the rules.
+#[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct BackendAccess {
+    /// Whether the bytes of the client are passed on as they are, so that no BackendTLSPolicy applies.
+    is_opaque: bool,
+    /// The Gateway, if it names a certificate for its backends.
+    presenter: Option<ObjectKey>,
+}
+
 pub struct RuleCompiler<'a> {
     context: &'a PlanContext<'a>,
     kind: PlanInputKind,
     route: &'a UntypedObject,
+    pub access: BackendAccess,
     /// The first reference that cannot be resolved.
     pub unresolved: Option<PlanProblem>,
     /// Why rules are closed, by their positions.
-    pub closed: std::collections::BTreeMap<usize, PlanProblem>,
+    pub closed: BTreeMap<usize, PlanProblem>,
+}
+
+impl BackendAccess {
+    pub fn of(kind: PlanInputKind, gateway: &UntypedObject, listener: &ListenerConfig) -> Self {
+        let is_http = matches!(kind, PlanInputKind::HttpRoute | PlanInputKind::GrpcRoute);
+        let has_certificate = !gateway.spec["tls"]["backend"]["clientCertificateRef"].is_null();
+
+        Self {
+            is_opaque: !is_http && listener.mode != ListenerMode::Decrypted,
+            presenter: has_certificate.then(|| gateway.metadata.key()),
+        }
+    }
 }
 
 impl<'a> RuleCompiler<'a> {
@@ -31,8 +58,9 @@ impl<'a> RuleCompiler<'a> {
             context,
             kind,
             route,
+            access: BackendAccess::default(),
             unresolved: None,
-            closed: Default::default(),
+            closed: BTreeMap::new(),
         }
     }
 
@@ -83,7 +111,10 @@ impl<'a> RuleCompiler<'a> {
         let has_filters =
             |backend: &BackendConfig| backend.request_headers.is_some() || backend.response_headers.is_some();
 
-        if rule.backends.iter().any(has_filters) {
+        // Nodes of 0.5.0 would skip the filters, or pass on the connections without decrypting them.
+        if rule.backends.iter().any(has_filters)
+            || (self.kind == PlanInputKind::TlsRoute && !self.access.is_opaque)
+        {
             rule.reserve();
         } else if rule.needs_this_version() {
             rule.withhold();
@@ -117,15 +148,23 @@ impl<'a> RuleCompiler<'a> {
 
         let key = target(reference, self.route);
         plan::permitted(self.context, (self.kind, self.route), ("Service", &key))?;
+
+        if self.kind == PlanInputKind::UdpRoute {
+            return plan::udp_backend(self.context, &key, &reference["port"]);
+        }
+
         let found = plan::backend(self.context, &key, &reference["port"])?;
 
-        if self.kind == PlanInputKind::TlsRoute {
+        if self.access.is_opaque {
             return Ok(BackendConfig { tls: None, ..found });
         }
 
         match backend_tls::of_port(self.context, &key, &found.port) {
             Some(Ok(tls)) => Ok(BackendConfig {
-                tls: Some(Box::new(tls)),
+                tls: Some(Box::new(BackendTls {
+                    pair: self.client_pair()?,
+                    ..tls
+                })),
                 ..found
             }),
             // The status of the policy says why.
@@ -136,6 +175,14 @@ impl<'a> RuleCompiler<'a> {
             )),
             None => Ok(found),
         }
+    }
+
+    fn client_pair(&self) -> Result<Option<[String; 2]>, PlanProblem> {
+        let presenter = self.access.presenter.as_ref();
+        let gateway = presenter.and_then(|key| self.context.get(PlanInputKind::Gateway, key));
+        let secret = gateway.and_then(|gateway| listeners::client_certificate(self.context, &gateway));
+
+        Ok(secret.transpose()?.map(|secret| secret.pair().map(str::to_owned)))
     }
 }
 

@@ -13,7 +13,9 @@ use crate::proxy::body::ProxyBody;
 use crate::proxy::client_tls::ClientVerifier;
 use crate::proxy::edit;
 use crate::proxy::limits::RequestPermit;
-use crate::proxy::refusal::{FORBIDDEN, LIMITED, MISDIRECTED, ProxyRefusal, UNAUTHORIZED, UNDECIDED};
+use crate::proxy::refusal::{
+    CERTIFICATE, FORBIDDEN, LIMITED, MISDIRECTED, ProxyRefusal, UNAUTHORIZED, UNDECIDED,
+};
 use crate::proxy::routing::{PathReadings, SelectedRule};
 
 /// The default of nginx.
@@ -34,6 +36,23 @@ impl RoutedRequest<'_, '_> {
         edit::remove_where(&mut self.head.headers, |name| name.starts_with("ssl-client-"));
         self.head.headers.extend(headers);
         Ok(())
+    }
+
+    /// With the mode AllowInsecureFallback, the backend decides about any invalid certificate.
+    pub(super) async fn check_certificate_of_port(
+        &mut self,
+        verifier: &Arc<ClientVerifier>,
+    ) -> Result<(), ProxyRefusal> {
+        match self.check_certificate(verifier).await {
+            Err(CERTIFICATE) if verifier.config.admits_invalid => {
+                edit::remove_where(&mut self.head.headers, |name| name.starts_with("ssl-client-"));
+                self.head
+                    .headers
+                    .insert("ssl-client-verify", HeaderValue::from_static("FAILED:invalid"));
+                Ok(())
+            }
+            checked => checked,
+        }
     }
 
     pub(super) async fn admit(&mut self) -> Result<Option<RequestPermit>, ProxyRefusal> {
@@ -186,7 +205,7 @@ impl RoutedRequest<'_, '_> {
         }
 
         let table = &session.proxy.table;
-        let place = (&session.address, self.host);
+        let place = session.place(self.host);
 
         let routed = &SelectedRule::find((table, self.effort), place, &head, PathReadings::Literal)
             .await

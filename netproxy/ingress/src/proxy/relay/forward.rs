@@ -15,7 +15,6 @@ use netproxy::shares::CapacityHold;
 use tokio::time::{Instant, sleep_until};
 
 use super::{IngressProxy, RoutedRequest, head_bytes, is_grpc};
-use crate::config::INGRESS;
 use crate::proxy::body::{FrameSource as _, ProxyBody, RequestUpload, UploadProgress, UploadState};
 use crate::proxy::endpoints::{BackendAddresses, fingerprint};
 use crate::proxy::limits::RequestPermit;
@@ -186,7 +185,7 @@ impl<'a> RoutedRequest<'a, '_> {
         let chosen = rule
             .choose(&self.head.headers, self.effort)
             .await?
-            .filter(|backend| !backend.config.service.is_empty() || self.session.address.0 == INGRESS);
+            .filter(|backend| !backend.config.service.is_empty() || !self.routed.is_of_gateway);
 
         self.service = "";
 

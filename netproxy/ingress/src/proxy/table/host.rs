@@ -237,11 +237,18 @@ fn literal(value: &MatchedRule) -> Option<&String> {
         .then_some(&wanted.path)
 }
 
-/// The order that the Gateway API prescribes, which includes that of Ingresses. As in ingress-nginx, a pattern counts like a
-/// prefix of its length. Of two equal rules, one that restricts comes first: the other would get its requests unchecked.
-fn rank(entry: &OwnedEntry<MatchedRule>) -> (Reverse<[usize; 7]>, &ConfigOwner) {
-    let wanted = wanted(&entry.value);
+/// Of two equal rules, one that restricts comes first: the other would get its requests unchecked.
+fn rank(entry: &OwnedEntry<MatchedRule>) -> (Reverse<([usize; 6], bool)>, &ConfigOwner) {
+    let restricts = entry.value.0.restricts();
+    (
+        Reverse((precedence(wanted(&entry.value)), restricts)),
+        &entry.owner,
+    )
+}
 
+/// The order that the Gateway API prescribes, which includes that of Ingresses. The highest match wins. As in ingress-nginx, a
+/// pattern counts like a prefix of its length.
+pub fn precedence(wanted: &RouteMatch) -> [usize; 6] {
     let kind = match wanted.kind {
         _ if wanted.pattern.is_some() && wanted.is_widened => 4,
         _ if wanted.pattern.is_some() => 2,
@@ -256,16 +263,12 @@ fn rank(entry: &OwnedEntry<MatchedRule>) -> (Reverse<[usize; 7]>, &ConfigOwner) 
         .as_ref()
         .map_or(wanted.path.len(), |(_, length)| *length);
 
-    (
-        Reverse([
-            kind,
-            length,
-            wanted.is_widened.into(),
-            wanted.method.iter().len(),
-            wanted.headers.len(),
-            wanted.query.len(),
-            usize::from(entry.value.0.restricts()),
-        ]),
-        &entry.owner,
-    )
+    [
+        kind,
+        length,
+        wanted.is_widened.into(),
+        wanted.method.iter().len(),
+        wanted.headers.len(),
+        wanted.query.len(),
+    ]
 }

@@ -3,7 +3,7 @@
 use super::cluster::*;
 use super::*;
 
-const GROUP: &str = "gateway.networking.k8s.io";
+pub const GROUP: &str = "gateway.networking.k8s.io";
 
 async fn gateway() -> IngressFixture {
     let mut cluster = IngressFixture::start().await;
@@ -27,7 +27,7 @@ async fn gateway() -> IngressFixture {
     cluster
 }
 
-fn reference(kind: &str, name: &str) -> Value {
+pub fn reference(kind: &str, name: &str) -> Value {
     json!({"group": "", "kind": kind, "name": name, "port": 80})
 }
 
@@ -46,7 +46,9 @@ fn route(cluster: &mut IngressFixture, kind: &str, service: &str, mut rule: Valu
 async fn patterns_match_whole_paths_headers_parameters_and_methods() {
     let mut cluster = gateway().await;
     let pattern = |value: &str| json!({"type": "RegularExpression", "name": "n", "value": value});
-    let matches = json!([{"path": pattern("/v[0-9]+")}, {"headers": [pattern("a|b")]}, {"queryParams": [pattern("c+")]}]);
+    let path = |value: &str| json!({"type": "RegularExpression", "value": value});
+    let matches =
+        json!([{"path": path("/v[0-9]+")}, {"headers": [pattern("a|b")]}, {"queryParams": [pattern("c+")]}]);
 
     expect(
         &route(&mut cluster, "HTTPRoute", "web", json!({"matches": matches})),
@@ -76,7 +78,7 @@ async fn patterns_match_whole_paths_headers_parameters_and_methods() {
             &mut cluster,
             "HTTPRoute",
             "web",
-            json!({"matches": [{"path": pattern("[")}]}),
+            json!({"matches": [{"path": path("[")}]}),
         ),
         "UnsupportedValue",
         "",

@@ -15,7 +15,7 @@ const GROUP: &str = "gateway.networking.k8s.io";
 const CLASSES: ResourceType = ResourceType::cluster(GROUP, "v1", "gatewayclasses", "GatewayClass");
 const GATEWAYS: ResourceType = ResourceType::namespaced(GROUP, "v1", "gateways", "Gateway");
 
-const ROUTES: [(&str, ResourceType); 3] = [
+const ROUTES: [(&str, ResourceType); 5] = [
     (
         "httproute",
         ResourceType::namespaced(GROUP, "v1", "httproutes", "HTTPRoute"),
@@ -27,6 +27,14 @@ const ROUTES: [(&str, ResourceType); 3] = [
     (
         "tlsroute",
         ResourceType::namespaced(GROUP, "v1", "tlsroutes", "TLSRoute"),
+    ),
+    (
+        "tcproute",
+        ResourceType::namespaced(GROUP, "v1", "tcproutes", "TCPRoute"),
+    ),
+    (
+        "udproute",
+        ResourceType::namespaced(GROUP, "v1", "udproutes", "UDPRoute"),
     ),
 ];
 
