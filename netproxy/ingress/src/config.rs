@@ -22,11 +22,16 @@ pub const SOURCE: &str = "kontiki.local/source";
 /// The entrance of all Ingresses.
 pub const INGRESS: &str = "ingress";
 
+const UDP_SUFFIX: &str = "/udp";
+
 /// Bytes of JSON in a configuration, which is the limit of a Secret.
 pub const BYTES_MAX: usize = 1 << 20;
 /// Limit of [`CompiledConfig::matches`]. Each takes about 150 bytes on every node. A route with 16 hosts and 128 matches, the limits of the
 /// Gateway API, fits on two Gateways with 64 listeners.
 pub const MATCHES_MAX: usize = 1 << 18;
+
+/// The host of a route that precedes all others of its listener. It closes a route whose hosts do not fit into its configuration.
+pub const EVERY_HOST: &str = "!";
 
 /// The name of an entrance, and one of its ports.
 pub type ListenerAddress = (String, u16);
@@ -39,14 +44,27 @@ pub struct CompiledConfig {
     pub age: String,
     pub listeners: Vec<ListenerConfig>,
     pub certificates: Vec<CertificateConfig>,
+    /// The certificates of ports that demand certificates of clients. A node uses them only together with `client_auths`, and
+    /// nodes of 0.5.0 know neither.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub guarded_certificates: Vec<CertificateConfig>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub client_auths: Vec<(ListenerAddress, Arc<ClientAuth>)>,
     pub routes: Vec<RouteConfig>,
+    /// The hosts that an object of the Gateway API names on the ports that its Gateways share with others.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub shared_hosts: Vec<SharedHost>,
     /// The hosts that an Ingress names although another namespace has them. It has all other hosts of its configuration.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub contested: Vec<String>,
-    /// Whether a request for one of its hosts never goes to a rule of another namespace, such as one without a host.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    /// Whether a request for one of its hosts never goes to a wider rule of another namespace, such as one without a host.
+    /// Another namespace has rules for the host itself only if the controller has admitted it.
+    #[serde(skip_serializing_if = "is_default")]
+    pub keeps_hosts: bool,
+    /// Upgrade from 0.5.0: like `keeps_hosts`, but its nodes then also ignore the rules of admitted namespaces.
+    #[serde(skip_serializing_if = "is_default")]
     pub is_exclusive: bool,
-    /// The routes of TLS connections that are passed on without being decrypted.
+    /// The routes of connections and datagrams that are passed on without being read.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub streams: Vec<RouteConfig>,
     #[serde(skip_serializing_if = "is_default")]
@@ -62,13 +80,36 @@ pub struct CompiledConfig {
 }
 
 /// A host is a name, `*.` and a domain, or empty for all names.
-#[derive(Debug, Default, Clone, Serialize, Deserialize)]
+#[derive(Debug, Default, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ListenerConfig {
     #[serde(rename = "door")]
     pub address: ListenerAddress,
     pub host: String,
     pub is_tls: bool,
+    #[serde(skip_serializing_if = "is_default")]
+    pub mode: ListenerMode,
+}
+
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum ListenerMode {
+    /// HTTP, or TLS that a route passes on without decrypting it.
+    #[default]
+    Web,
+    /// TLS that the proxy decrypts for a route of connections.
+    Decrypted,
+    /// TCP or UDP.
+    Plain,
+}
+
+#[derive(Debug, Default, Clone, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SharedHost {
+    pub entrance: String,
+    pub host: String,
+    /// Whether another namespace has the host.
+    #[serde(skip_serializing_if = "is_default")]
+    pub is_contested: bool,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -108,6 +149,11 @@ pub struct RouteRule {
     /// The backends after [`RouteRule::withhold`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub withheld: Option<Vec<BackendConfig>>,
+    /// The backends after [`RouteRule::reserve`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub reserved: Option<Vec<BackendConfig>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub retry: Option<Box<RetryConfig>>,
     /// Whether it answers 503, because it cannot be served as its object demands.
     #[serde(skip_serializing_if = "is_default")]
     pub is_closed: bool,
@@ -130,6 +176,18 @@ pub struct RouteRule {
     pub mirrors: Vec<(BackendConfig, Fraction)>,
 }
 
+/// When a request is sent again. A failed connection and a late response always count.
+#[derive(Debug, Default, Clone, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RetryConfig {
+    pub codes: Vec<u16>,
+    /// The attempts after the first.
+    pub attempts: u32,
+    pub backoff_ms: u64,
+    /// The time for all attempts together; 0 for no limit.
+    pub total_ms: u64,
+}
+
 #[derive(Debug, Default, Clone, Serialize, Deserialize)]
 #[serde(default)]
 pub struct RouteMatch {
@@ -140,12 +198,16 @@ pub struct RouteMatch {
     pub headers: Vec<ValueMatch>,
     pub query: Vec<ValueMatch>,
     /// A pattern for the path, and the length of a prefix with the same precedence. It replaces `kind` and `path`, which are then
-    /// an approximation for nodes of earlier versions.
+    /// an approximation for nodes that cannot use it. An empty pattern leaves the decision to them, and gives only the precedence.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pattern: Option<(String, usize)>,
     /// Whether a prefix may end within a segment.
     #[serde(skip_serializing_if = "is_default")]
     pub is_partial: bool,
+    /// Whether it stands for a match that cannot be compiled. It precedes the matches that this one might have preceded: those with
+    /// the same path, or all if it has a pattern.
+    #[serde(skip_serializing_if = "is_default")]
+    pub is_widened: bool,
 }
 
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -160,7 +222,7 @@ pub enum PathKind {
     Fallback,
 }
 
-#[derive(Debug, Default, Clone, Serialize, Deserialize)]
+#[derive(Debug, Default, Clone, PartialEq, Serialize, Deserialize)]
 pub struct ValueMatch {
     pub name: String,
     pub value: String,
@@ -169,7 +231,7 @@ pub struct ValueMatch {
 }
 
 /// Changes of headers, as in the Gateway API.
-#[derive(Debug, Default, Clone, Serialize, Deserialize)]
+#[derive(Debug, Default, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct HeaderEdits {
     pub set: Vec<ValueMatch>,
@@ -202,6 +264,27 @@ pub struct BackendConfig {
     /// A host and a port that replace the endpoints.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub external: Option<(String, u16)>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub request_headers: Option<Box<HeaderEdits>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub response_headers: Option<Box<HeaderEdits>>,
+}
+
+/// The address of a UDP port, which is another one than that of the TCP port with the same number.
+pub fn udp_address(entrance: &str, port: u16) -> ListenerAddress {
+    (format!("{entrance}{UDP_SUFFIX}"), port)
+}
+
+pub fn is_udp(address: &ListenerAddress) -> bool {
+    address.0.ends_with(UDP_SUFFIX)
+}
+
+impl ListenerConfig {
+    /// Whether other entrances can have its port at the same address, because each connection names its host.
+    pub fn is_shareable(&self) -> bool {
+        let usual_port = if self.is_tls { 443 } else { 80 };
+        self.address.1 == usual_port && self.mode != ListenerMode::Plain
+    }
 }
 
 impl RouteMatch {
@@ -216,10 +299,26 @@ impl RouteMatch {
         pairs
             .map(|pair| &pair.value)
             .chain(self.pattern.iter().map(|(source, _)| source))
+            .filter(|source| !source.is_empty())
     }
 }
 
 impl RouteRule {
+    /// A rule that answers 503.
+    pub fn closed(matches: Vec<RouteMatch>) -> Self {
+        let missing = BackendConfig {
+            weight: 1,
+            ..BackendConfig::default()
+        };
+
+        Self {
+            matches,
+            backends: vec![missing],
+            is_closed: true,
+            ..Self::default()
+        }
+    }
+
     /// Whether a node that ignores unknown fields would send requests that must not be sent.
     pub fn needs_this_version(&self) -> bool {
         self.is_closed
@@ -246,6 +345,12 @@ impl RouteRule {
 
         self.withheld.get_or_insert(backends);
     }
+
+    /// Like [`RouteRule::withhold`], also for nodes of 0.5.0.
+    pub fn reserve(&mut self) {
+        self.withhold();
+        self.reserved = self.withheld.take();
+    }
 }
 
 impl CompiledConfig {
@@ -265,6 +370,10 @@ impl CompiledConfig {
     /// The namespace of its object.
     pub fn namespace(&self) -> &str {
         self.age.split([' ', '/']).nth(1).unwrap_or_default()
+    }
+
+    pub fn all_certificates(&self) -> impl Iterator<Item = &CertificateConfig> {
+        self.certificates.iter().chain(&self.guarded_certificates)
     }
 
     /// The number of entries that its rules take in the table of a proxy: one for each listener, host and match.

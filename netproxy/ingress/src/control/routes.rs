@@ -1,338 +1,211 @@
-//! Plans HTTPRoutes, GRPCRoutes and TLSRoutes. A route that asks for something unsupported is refused as a whole, because a filter that is
-//! skipped could be one that protects a backend.
+//! Plans the routes of the Gateway API. What cannot be served as its author meant is closed: its requests get an error. Leaving it
+//! out would give them to a wider rule, without the filter that may protect the backend.
 
-use json_tree::Value;
-use netproxy::views::{UntypedObject, items, text};
-use serde::de::DeserializeOwned;
+mod filters;
+mod matches;
+mod rules;
 
+use std::collections::{BTreeMap, BTreeSet};
+
+use netproxy::views::{UntypedObject, items};
+
+use super::attach::{self, ListenerOwner};
 use super::budget::{self, ConfigBudget};
-use super::context::{PlanContext, PlanInputKind, target};
+use super::context::{PlanContext, PlanInputKind};
 use super::plan::{self, ConfigPlan, PlanProblem};
 use super::withdrawal::NO_LONGER_SERVED;
-use super::{attach, backend_tls, shares};
-use crate::config::{
-    BackendConfig, CompiledConfig, Cors, Fraction, PathKind, RouteConfig, RouteMatch, RouteRule, ValueMatch,
-};
+use super::{shared_hosts, shares};
+use crate::config::{CompiledConfig, EVERY_HOST, ListenerConfig, RouteConfig, RouteRule};
+use rules::{BackendAccess, RuleCompiler};
+
+/// The listeners that a route closes although its namespace has no room left. They fit into the bytes that are not counted.
+const FREE_LISTENERS_MAX: usize = 32;
+
+type RoutePlaces = Vec<(ListenerConfig, String)>;
+
+/// A route and the listeners that it is attached to.
+struct AttachedRoute<'a> {
+    context: &'a PlanContext<'a>,
+    kind: PlanInputKind,
+    route: &'a UntypedObject,
+    listeners: BTreeMap<BackendAccess, BTreeSet<ListenerConfig>>,
+}
 
 pub fn route(context: &PlanContext<'_>, kind: PlanInputKind, route: &UntypedObject) -> ConfigPlan {
-    let mut unresolved = None;
-
-    let mut resolve = |reference: &Value| {
-        let found = backend(context, (kind, route), reference).unwrap_or_else(|problem| {
-            unresolved.get_or_insert(problem);
-            BackendConfig::default()
-        });
-
-        let weight = reference["weight"]
-            .as_u64()
-            .and_then(|weight| weight.try_into().ok())
-            .unwrap_or(1);
-
-        BackendConfig {
-            weight,
-            is_http2: found.is_http2 || kind == PlanInputKind::GrpcRoute,
-            ..found
-        }
+    let mut attached = AttachedRoute {
+        context,
+        kind,
+        route,
+        listeners: BTreeMap::new(),
     };
 
-    let mut budget = ConfigBudget::default();
-
-    let rules: Result<Vec<RouteRule>, PlanProblem> = items(&route.spec["rules"])
-        .iter()
-        .map(|given| budget.take(rule(given, &mut resolve)?))
-        .collect();
-
-    let mut places = Ok(Vec::new());
     let mut parents = Vec::new();
+    let mut gateway_namespaces = BTreeSet::new();
 
-    for parent in attach::parents(route) {
-        let gateway = context.get(PlanInputKind::Gateway, &target(parent, route));
-
-        let Some(gateway) = gateway.filter(|gateway| attach::is_ours(context, gateway)) else {
+    for parent in items(&route.spec["parentRefs"]) {
+        let Some(owner) = ListenerOwner::of_parent(context, parent, route) else {
             continue;
         };
 
-        let attached = attach::attach(context, &gateway, (kind, route), parent);
+        let found = owner.attach(context, (kind, route), parent);
 
-        for listener in attached.iter().flatten() {
-            places = places.and_then(|mut places| {
-                let compiled = attach::compiled(&gateway, listener);
-
-                for host in attach::hosts(route, listener) {
-                    places.push(budget.take((compiled.clone(), host.to_owned()))?);
-                }
-
-                Ok(places)
-            });
+        for listener in found
+            .iter()
+            .flatten()
+            .filter_map(|listener| owner.compiled(listener))
+        {
+            let access = BackendAccess::of(kind, &owner.gateway, &listener);
+            attached.listeners.entry(access).or_default().insert(listener);
         }
 
-        parents.push((parent, attached.err()));
+        gateway_namespaces.insert(owner.gateway.metadata.namespace.clone());
+        parents.push((parent, found.err()));
     }
 
-    // A route that has become too large loses its configuration, which may rely on a ReferenceGrant that no longer exists.
-    let config = rules.and_then(|rules| {
-        let routes = vec![RouteConfig {
-            places: places?,
-            rules,
-            client_auth: None,
-        }];
+    let mut compiler = RuleCompiler::new(context, kind, route);
+    let mut refusal = None;
+    let mut partial = None;
 
-        let config = CompiledConfig::of(route);
-
-        budget::checked(match kind {
-            PlanInputKind::TlsRoute => CompiledConfig {
-                streams: routes,
-                ..config
-            },
-            _ => CompiledConfig { routes, ..config },
-        })
+    // The earlier rules of a route that has become too large may lack a filter that it has now.
+    let config = attached.open(&mut compiler).unwrap_or_else(|(_, why)| {
+        refusal = Some(("UnsupportedValue", format!("all rules answer 503, because {why}")));
+        attached.closed()
     });
 
-    let config = config.and_then(|config| {
-        if config.matches() > 0 {
-            shares::admitted(context, config)
+    if let (None, Some((position, (reason, why)))) = (&refusal, compiler.closed.first_key_value()) {
+        if compiler.closed.len() == items(&route.spec["rules"]).len() {
+            refusal = Some((*reason, format!("all rules answer 503; {why}")));
         } else {
-            Ok(config)
+            // The API prescribes the first words.
+            partial = Some((
+                *reason,
+                format!("Dropped Rule: spec.rules[{position}] answers 503; {why}"),
+            ));
         }
-    });
+    }
 
-    let refusal = config
-        .as_ref()
-        .err()
-        .map(|(_, why)| ("UnsupportedValue", why.clone()));
+    let config = (config.matches() > 0).then_some(config);
+    let mut warnings = Vec::new();
 
-    let status = plan::status_by_parent(
-        context,
-        route,
-        ["parents", "parentRef"],
-        parents,
-        [refusal, unresolved],
-    );
+    if let Some(config) = &config {
+        warnings.extend(refusal.iter().chain(&partial).cloned());
+        warnings.extend(shared_hosts::warnings(context, config, &gateway_namespaces));
+    } else if context.stored.is_some() {
+        let why = "Kontiki no longer serves this route, because no Gateway of its classes accepts it";
+        warnings.push((NO_LONGER_SERVED, why.to_owned()));
+    }
 
-    let config = config.ok().filter(|config| config.matches() > 0);
-    let why = "Kontiki no longer serves this route, because no Gateway of its classes accepts it";
-    let warning = (config.is_none() && context.stored.is_some()).then(|| (NO_LONGER_SERVED, why.to_owned()));
+    let problems = [refusal, compiler.unresolved, partial];
 
     ConfigPlan {
         config,
-        status,
-        warnings: warning.into_iter().collect(),
+        status: plan::status_by_parent(context, route, ["parents", "parentRef"], parents, problems),
+        warnings,
         ..ConfigPlan::default()
     }
 }
 
-fn backend(
-    context: &PlanContext<'_>,
-    from: (PlanInputKind, &UntypedObject),
-    reference: &Value,
-) -> Result<BackendConfig, PlanProblem> {
-    if reference["group"] != "" || reference["kind"] != "Service" {
-        return Err(("InvalidKind", "only a Service can be a backend".to_owned()));
-    }
+impl AttachedRoute<'_> {
+    fn open(&self, compiler: &mut RuleCompiler<'_>) -> Result<CompiledConfig, PlanProblem> {
+        let given = items(&self.route.spec["rules"]);
+        let mut budget = ConfigBudget::default();
+        let mut routes = Vec::new();
 
-    let key = target(reference, from.1);
-    plan::permitted(context, from, ("Service", &key))?;
-    let found = plan::backend(context, &key, &reference["port"])?;
-
-    if from.0 == PlanInputKind::TlsRoute {
-        return Ok(BackendConfig { tls: None, ..found });
-    }
-
-    match backend_tls::of_port(context, &key, &found.port) {
-        Some(Ok(tls)) => Ok(BackendConfig {
-            tls: Some(Box::new(tls)),
-            ..found
-        }),
-        // The status of the policy says why.
-        Some(Err(_)) => Ok(BackendConfig::default()),
-        None if found.tls.is_some() => Err((
-            "UnsupportedProtocol",
-            format!("the port of the Service {key} needs TLS; create a BackendTLSPolicy for it"),
-        )),
-        None => Ok(found),
-    }
-}
-
-fn unsupported(what: impl std::fmt::Display) -> PlanProblem {
-    ("UnsupportedValue", format!("not supported: {what}"))
-}
-
-fn read<T: DeserializeOwned>(value: &Value) -> Result<T, PlanProblem> {
-    serde_json::from_slice(value.to_string().as_bytes()).map_err(unsupported)
-}
-
-fn rule(given: &Value, resolve: &mut dyn FnMut(&Value) -> BackendConfig) -> Result<RouteRule, PlanProblem> {
-    let references = items(&given["backendRefs"]);
-
-    if references
-        .iter()
-        .any(|reference| !items(&reference["filters"]).is_empty())
-    {
-        return Err(unsupported("filters of a backend"));
-    }
-
-    let matches = match items(&given["matches"]) {
-        [] => &[Value::Null],
-        matches => matches,
-    };
-
-    let timeouts = ["request", "backendRequest"].into_iter().filter_map(|name| {
-        text(&given["timeouts"][name])
-            .parse::<jiff::SignedDuration>()
-            .ok()
-    });
-
-    let mut rule = RouteRule {
-        matches: matches.iter().map(matched).collect::<Result<_, _>>()?,
-        backends: references.iter().map(&mut *resolve).collect(),
-        timeout_ms: timeouts
-            .filter_map(|timeout| u64::try_from(timeout.as_millis()).ok())
-            .min_by_key(|ms| (*ms == 0, *ms)),
-        ..RouteRule::default()
-    };
-
-    for filter in items(&given["filters"]) {
-        match text(&filter["type"]) {
-            "RequestHeaderModifier" => rule.request_headers = read(&filter["requestHeaderModifier"])?,
-            "ResponseHeaderModifier" => rule.response_headers = read(&filter["responseHeaderModifier"])?,
-            "RequestRedirect" => rule.redirect = read(&filter["requestRedirect"])?,
-            "URLRewrite" => rule.rewrite = read(&filter["urlRewrite"])?,
-            "CORS" => rule.cors = Some(Box::new(cors(&filter["cors"]))),
-            "RequestMirror" => {
-                let mirror = &filter["requestMirror"];
-                rule.mirrors.push((resolve(&mirror["backendRef"]), share(mirror)));
-            }
-            other => return Err(unsupported(format_args!("the filter {other}"))),
-        }
-    }
-
-    for ValueMatch { name, value, .. } in [&rule.request_headers, &rule.response_headers]
-        .iter()
-        .flat_map(|edits| edits.set.iter().chain(&edits.add))
-    {
-        let frames_body = ["content-length", "transfer-encoding"].contains(&name.to_lowercase().as_str());
-
-        if frames_body || http::HeaderValue::from_str(value).is_err() {
-            return Err(unsupported(format_args!("this value of the header {name}")));
-        }
-    }
-
-    if rule.needs_this_version() {
-        rule.withhold();
-    }
-
-    Ok(rule)
-}
-
-fn cors(given: &Value) -> Cors {
-    let joined = |name: &str| {
-        items(&given[name])
-            .iter()
-            .map(text)
-            .collect::<Vec<_>>()
-            .join(", ")
-    };
-
-    let origin = |origin: &Value| {
-        let origin = text(origin).to_ascii_lowercase();
-
-        let usual_port = if origin.starts_with("https:") {
-            ":443"
+        // The status of a route without listeners still says what is wrong with its rules.
+        let detached = BTreeMap::from([(BackendAccess::default(), BTreeSet::new())]);
+        let groups = if self.listeners.is_empty() {
+            &detached
         } else {
-            ":80"
+            &self.listeners
         };
 
-        origin.strip_suffix(usual_port).unwrap_or(&origin).to_owned()
-    };
+        for (access, listeners) in groups {
+            let mut route = RouteConfig::default();
+            compiler.access = access.clone();
 
-    Cors {
-        origins: items(&given["allowOrigins"]).iter().map(origin).collect(),
-        methods: joined("allowMethods"),
-        headers: joined("allowHeaders"),
-        exposed: joined("exposeHeaders"),
-        allows_credentials: given["allowCredentials"] == true,
-        age_seconds: given["maxAge"].as_u64().unwrap_or(5),
-        is_of_gateway: true,
+            for (position, rule) in given.iter().enumerate() {
+                route.rules.push(budget.take(compiler.rule(position, rule))?);
+            }
+
+            route.places = self.places(listeners.iter(), &mut budget)?;
+            routes.push(route);
+        }
+
+        self.admitted(self.config(routes))
     }
-}
 
-fn share(mirror: &Value) -> Fraction {
-    let number = |value: &Value| value.as_u64().and_then(|number| u32::try_from(number).ok());
-    let numerator = number(&mirror["fraction"]["numerator"]).or(number(&mirror["percent"]));
+    /// Closes as little as fits: the matches of the route, else its hosts, else its listeners.
+    fn closed(&self) -> CompiledConfig {
+        let listeners = || self.listeners.values().flatten();
 
-    (
-        numerator.unwrap_or(100),
-        number(&mirror["fraction"]["denominator"]).unwrap_or(100),
-    )
-}
+        let closing = |places: RoutePlaces, matches| {
+            self.config(vec![RouteConfig {
+                places,
+                rules: vec![RouteRule::closed(matches)],
+                client_auth: None,
+            }])
+        };
 
-/// A pattern that matches whole texts.
-fn anchored(source: &str) -> Result<String, PlanProblem> {
-    let whole = format!("^(?:{source})$");
-    let checked = values::patterns::check(&whole);
+        if let Ok(places) = self.places(listeners(), &mut ConfigBudget::default()) {
+            let given = items(&self.route.spec["rules"]).iter();
+            let own = given.flat_map(|rule| matches::of_rule(rule).0);
 
-    checked
-        .map(|()| whole)
-        .map_err(|error| unsupported(format_args!("the regular expression {source}: {error}")))
-}
+            for matches in [
+                own.map(matches::without_patterns).collect(),
+                vec![matches::everything()],
+            ] {
+                if let Ok(config) = self.admitted(closing(places.clone(), matches)) {
+                    return config;
+                }
+            }
+        }
 
-fn pair(given: &Value) -> Result<ValueMatch, PlanProblem> {
-    let value = text(&given["value"]);
-    let is_pattern = given["type"] == "RegularExpression";
+        let whole = |count: usize| {
+            let places = listeners()
+                .take(count)
+                .map(|listener| (listener.clone(), EVERY_HOST.to_owned()));
+            closing(places.collect(), vec![matches::everything()])
+        };
 
-    let value = if is_pattern {
-        anchored(value)?
-    } else {
-        value.to_owned()
-    };
+        self.admitted(whole(usize::MAX))
+            .unwrap_or_else(|_| whole(FREE_LISTENERS_MAX))
+    }
 
-    Ok(ValueMatch {
-        name: text(&given["name"]).to_owned(),
-        value,
-        is_pattern,
-    })
-}
+    fn places<'l>(
+        &self,
+        listeners: impl Iterator<Item = &'l ListenerConfig>,
+        budget: &mut ConfigBudget,
+    ) -> Result<RoutePlaces, PlanProblem> {
+        let mut places = Vec::new();
 
-/// In an HTTPRoute `method` is a string, and in a GRPCRoute an object that stands for a path.
-fn matched(given: &Value) -> Result<RouteMatch, PlanProblem> {
-    let path = &given["path"];
-    let method = &given["method"];
-    let headers = items(&given["headers"]);
-    let query = items(&given["queryParams"]);
+        for listener in listeners {
+            for host in attach::hosts(self.route, &listener.host) {
+                places.push(budget.take((listener.clone(), host.to_owned()))?);
+            }
+        }
 
-    let source = match (text(&path["type"]), text(&method["type"])) {
-        ("RegularExpression", _) => Some(text(&path["value"]).to_owned()),
-        (_, "RegularExpression") => Some(
-            ["service", "method"]
-                .map(|part| format!("/(?:{})", method[part].as_str().unwrap_or("[^/]+")))
-                .concat(),
-        ),
-        _ => None,
-    };
+        Ok(places)
+    }
 
-    let (kind, path) = match (method["service"].as_str(), method["method"].as_str()) {
-        _ if source.is_some() => (PathKind::Exact, String::new()),
-        (Some(service), Some(method)) => (PathKind::Exact, format!("/{service}/{method}")),
-        (Some(service), None) => (PathKind::Prefix, format!("/{service}")),
-        (None, Some(method)) => (PathKind::Suffix, format!("/{method}")),
-        (None, None) if path["type"] == "Exact" => (PathKind::Exact, text(&path["value"]).to_owned()),
-        (None, None) => (
-            PathKind::Prefix,
-            text(&path["value"]).trim_end_matches('/').to_owned(),
-        ),
-    };
+    fn config(&self, routes: Vec<RouteConfig>) -> CompiledConfig {
+        let mut config = CompiledConfig::of(self.route);
+        let places = routes.iter().flat_map(|route| &route.places);
+        let places = places.map(|(listener, host)| (listener, host.as_str()));
+        config.shared_hosts = shared_hosts::claim(self.context, (self.kind, self.route), places);
 
-    let pairs = |given: &[Value]| given.iter().map(pair).collect::<Result<_, _>>();
+        match self.kind {
+            PlanInputKind::HttpRoute | PlanInputKind::GrpcRoute => config.routes = routes,
+            _ => config.streams = routes,
+        }
 
-    Ok(RouteMatch {
-        kind,
-        path,
-        method: method.as_str().map(str::to_owned),
-        headers: pairs(headers)?,
-        query: pairs(query)?,
-        pattern: source
-            .map(|source| anchored(&source).map(|whole| (whole, source.len())))
-            .transpose()?,
-        is_partial: false,
-    })
+        config
+    }
+
+    fn admitted(&self, config: CompiledConfig) -> Result<CompiledConfig, PlanProblem> {
+        if config.matches() == 0 {
+            return Ok(config);
+        }
+
+        shares::admitted(self.context, budget::checked(config)?)
+    }
 }

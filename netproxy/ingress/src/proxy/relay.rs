@@ -1,8 +1,9 @@
 //! Answers one request. This file orders the steps, `admit` applies the restrictions, `rewrite` builds URLs,
-//! and `forward` asks the backend.
+//! `forward` asks the backend, and `retry` asks it again.
 
 mod admit;
 mod forward;
+mod retry;
 mod rewrite;
 
 use std::sync::Arc;
@@ -30,7 +31,7 @@ use super::forwarded::ForwardedClient;
 use super::memory::{self, HEAD_BYTES_MAX, REQUEST_BYTES};
 use super::refusal::{self, BUSY, CLOSED, INVALID, ProxyRefusal, TOO_LARGE};
 use super::resolver::{self, ExternalResolver};
-use super::routing::{PathReadings, SelectedRule};
+use super::routing::{PathReadings, RequestPlace, SelectedRule};
 use super::rule::{ActiveBackend, ActiveRule};
 use super::stream::{ResponseGuard, StreamState};
 use super::table::RoutingTable;
@@ -43,6 +44,8 @@ use crate::config::{ACME_PATH, INGRESS, ListenerAddress, ListenerSettings};
 const CLIENTS_MAX: usize = 17_500;
 /// The memory and the number of mirrored requests at a time.
 const MIRRORED_MAX: (usize, usize) = (32 << 20, 512);
+/// The clients of UDP at a time. Each has a socket of its own.
+const FLOWS_MAX: usize = 8192;
 /// hyper's window for the uploads of a connection in HTTP/2.
 const WINDOW_BYTES: usize = 1 << 20;
 /// The longest name of DNS with a port. Each of its domains is looked up.
@@ -62,6 +65,8 @@ pub struct IngressProxy {
     /// The threads for costly work.
     pub semaphore: FairSemaphore,
     mirrors: CapacityPool,
+    /// The slots of the clients of UDP.
+    pub flows: CapacityPool,
     logs_requests: bool,
 }
 
@@ -72,6 +77,8 @@ pub struct ClientSession {
     pub address: ListenerAddress,
     pub settings: Arc<ListenerSettings>,
     pub peer: ForwardedClient,
+    /// The name in the handshake; empty if there is none.
+    pub server_name: String,
     /// `None` if the handshake has not asked for a certificate.
     pub chain: Option<PresentedChain>,
     pub state: Arc<StreamState>,
@@ -102,6 +109,8 @@ struct RoutedRequest<'a, 'h> {
     service: &'a str,
     /// Further headers of the response, whichever step makes it.
     added: HeaderMap,
+    /// Whether it has been sent before, and therefore to the mirrors too.
+    is_repeated: bool,
 }
 
 impl IngressProxy {
@@ -119,6 +128,7 @@ impl IngressProxy {
             capacity: CapacityPool::new(memory::room_bytes(), clients_max - clients_max / 16),
             semaphore: effort::semaphore(),
             mirrors: CapacityPool::new(MIRRORED_MAX.0, share_of_files(MIRRORED_MAX.1, 16)),
+            flows: CapacityPool::new(usize::MAX, share_of_files(FLOWS_MAX, 8)),
             logs_requests,
         }
     }
@@ -132,6 +142,14 @@ impl IngressProxy {
 }
 
 impl ClientSession {
+    fn place<'a>(&'a self, host: &'a str) -> RequestPlace<'a> {
+        RequestPlace {
+            address: &self.address,
+            host,
+            server_name: &self.server_name,
+        }
+    }
+
     /// hyper looks for the end of the connection before it polls the result, and moves the result several times.
     pub fn answer(self: &Arc<Self>, request: Request<Incoming>) -> BoxFuture<'static, Response<ProxyBody>> {
         let (mut head, body) = request.into_parts();
@@ -206,6 +224,7 @@ impl ClientSession {
         let (mut response, service) =
             answered.unwrap_or_else(|refused| (refusal::response(refused, is_grpc(&head)), ""));
 
+        edit::conform(&head.method, &mut response);
         let status = response.status().as_u16();
         let took = began.elapsed();
         self.proxy.counts.answered(service, status, took);
@@ -264,14 +283,14 @@ impl ClientSession {
             .proxy
             .challenges
             .answer(host, head.uri.path())
-            .filter(|_| self.address.0 == INGRESS)
+            .filter(|_| self.address.0 == INGRESS || self.proxy.table.is_shared(&self.address))
         {
             return Ok((refusal::text(StatusCode::OK, text), ""));
         }
 
         let found = SelectedRule::find(
             (&self.proxy.table, effort),
-            (&self.address, host),
+            self.place(host),
             head,
             PathReadings::All,
         )
@@ -301,6 +320,7 @@ impl ClientSession {
             hold,
             service,
             added,
+            is_repeated: false,
         };
 
         Ok((exchange.answer(body).await, exchange.service))
@@ -368,6 +388,10 @@ impl RoutedRequest<'_, '_> {
             Box::pin(self.check_certificate(verifier)).await?;
         }
 
+        if let Some(verifier) = &self.routed.verifier {
+            Box::pin(self.check_certificate_of_port(verifier)).await?;
+        }
+
         if has_cors && cors::is_preflight(self.head) {
             return Ok(refusal::text(StatusCode::NO_CONTENT, ""));
         }
@@ -396,7 +420,11 @@ impl RoutedRequest<'_, '_> {
         };
 
         self.rewrite()?;
-        self.forward(body, upgrade, running).await
+
+        match &rule.retry {
+            Some(retry) => Box::pin(self.forward_with_retries(retry, body, upgrade)).await,
+            None => self.forward(body, upgrade, running).await,
+        }
     }
 
     fn refuse(&self, refused: ProxyRefusal) -> Response<ProxyBody> {

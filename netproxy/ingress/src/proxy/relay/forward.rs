@@ -15,7 +15,6 @@ use netproxy::shares::CapacityHold;
 use tokio::time::{Instant, sleep_until};
 
 use super::{IngressProxy, RoutedRequest, head_bytes, is_grpc};
-use crate::config::INGRESS;
 use crate::proxy::body::{FrameSource as _, ProxyBody, RequestUpload, UploadProgress, UploadState};
 use crate::proxy::endpoints::{BackendAddresses, fingerprint};
 use crate::proxy::limits::RequestPermit;
@@ -28,7 +27,7 @@ use crate::proxy::{edit, http1};
 
 /// How long an upload may pause, and a backend may then take to begin its response, unless the rule says otherwise. Clients of
 /// gRPC set their own deadline. It also limits a mirrored request.
-const RESPONSE_MAX: Duration = Duration::from_secs(60);
+pub const RESPONSE_MAX: Duration = Duration::from_secs(60);
 
 /// The connection of a client that asks for another protocol, and the name of that.
 pub type ClientUpgrade = (OnUpgrade, HeaderValue);
@@ -78,7 +77,13 @@ impl<'a> RoutedRequest<'a, '_> {
         let mut upload =
             (!body.is_end_stream()).then(|| Box::new(RequestUpload::new(body, policy.body_bytes_max)));
 
-        self.mirror(upload.as_deref_mut());
+        if !self.is_repeated {
+            self.mirror(upload.as_deref_mut());
+        }
+
+        if let Some(edits) = &backend.config.request_headers {
+            edit::apply(edits, &mut self.head.headers);
+        }
 
         if let Some((_, protocol)) = &upgrade {
             name_protocol(&mut self.head.headers, protocol.clone());
@@ -128,6 +133,10 @@ impl<'a> RoutedRequest<'a, '_> {
 
         edit::remove_hop_headers(response.headers_mut());
 
+        if let Some(edits) = &backend.config.response_headers {
+            edit::apply(edits, response.headers_mut());
+        }
+
         let Some(connection) = upgraded else {
             return Ok(response.map(|body| body.timed(duration(policy.read_seconds)).holding(running)));
         };
@@ -176,7 +185,7 @@ impl<'a> RoutedRequest<'a, '_> {
         let chosen = rule
             .choose(&self.head.headers, self.effort)
             .await?
-            .filter(|backend| !backend.config.service.is_empty() || self.session.address.0 == INGRESS);
+            .filter(|backend| !backend.config.service.is_empty() || !self.routed.is_of_gateway);
 
         self.service = "";
 
