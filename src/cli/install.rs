@@ -139,7 +139,15 @@ impl InstallVerb {
             kontiki_host::connectivity::after_install(progress)?;
         }
 
-        answer(&next)
+        answer(&next)?;
+
+        if role == ServiceRole::Server && !flags.contains_id("join") {
+            progress.step("").done(
+                "the objects are backed up on this host; to keep backups elsewhere, run: kontiki backup schedule s3://BUCKET/FOLDER",
+            );
+        }
+
+        Ok(())
     }
 }
 

@@ -35,7 +35,7 @@ pub(super) struct CopyFlags {
     /// The state to copy: a time, "1d ago", rev:NUMBER, or latest, which is the default.
     #[arg(long, value_name = "WHEN", requires = "from")]
     at: Option<RestoreTarget>,
-    /// The file from `kontiki backup export-keys`. Without it, the copy has no Secrets and no data in volumes.
+    /// The file from `kontiki backup export-keys`. Only a backup of 0.5.0 or earlier can do without; its copy then has no Secrets.
     #[arg(long, value_name = "FILE", requires = "from")]
     keys: Option<PathBuf>,
 }
@@ -102,7 +102,8 @@ impl BackupState {
         progress: &ProgressReporter,
     ) -> Result<Self, Failure> {
         let keys = keys.map(ExportedKeys::read).transpose()?;
-        let reader = BackupReader::open(from)?;
+        let for_backups = keys.as_ref().map(ExportedKeys::for_backups).transpose()?;
+        let reader = BackupReader::open(from)?.with_keys(for_backups);
         let loaded = with_progress_line(progress, |sink| reader.load(None, at, sink))?;
         keys.iter().try_for_each(|keys| keys.check(loaded.state.view()))?;
         let keyring = || keys.as_ref().map(ExportedKeys::keyring).transpose();
@@ -137,9 +138,13 @@ impl BackupState {
         };
 
         let then = self.loaded.state.view();
-        with_progress_line(progress, |sink| {
+        let unauthenticated = self.reader.unauthenticated();
+
+        let revived = with_progress_line(progress, |sink| {
             selection::revived(&self.reader, self.at, then, keyring, sink)
-        })
+        });
+
+        unauthenticated.into_iter().chain(revived).collect()
     }
 
     /// The request for the data that the volumes had in this state.
