@@ -245,6 +245,8 @@ impl ServerHandle {
             .apply_after(bootstrapping, (&api, &store), dir)
             .await?;
 
+        let upgraded = api.clone();
+        tasks.spawn_until(&stop, async move { upgraded.keep_earlier_defaults().await });
         volumes::spawn(&mut tasks, &prepared, &stop);
         let adoptions = spawn_keys(&mut tasks, &mut prepared, &stop);
 

@@ -271,6 +271,7 @@ const EDGES: [(&str, &[&str]); 47] = [
         "ops/host",
         &[
             "access",
+            "api-objects",
             "apiserver",
             "command",
             "controller-runtime",

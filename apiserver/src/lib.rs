@@ -52,12 +52,12 @@ pub use filters::authentication::{
     AuthenticatorConfigError, ExternalAuthenticators, OidcRegistration, RequestHeaderConfig, TokenWebhook,
 };
 pub use filters::authorization::AuthorizationWebhooks;
-pub use filters::metrics::memory::memory_limit_of_host;
 pub use filters::traces::TraceCollector;
 pub use handlers::connect::node_stream::{NodeStream, NodeStreamError};
 pub use handlers::history::disclosure::disclose_changes;
 pub use handlers::history::reach::{NamespaceLineage, lineage};
 pub use kinds::coordination::until_renewal;
+pub use process_metrics::memory::host_bytes as host_memory_bytes;
 pub use remote::{KubeletCredentials, RemoteApiClient, RemoteRequestError, WebhookCredentials, tunnel};
 pub use resources::manifests::{VersionSupport, documents, has_resource, support};
 pub use resources::settings::{DEFAULTS as SETTINGS, NAME as SETTINGS_NAME, check_setting, receivers};

@@ -21,7 +21,7 @@ pub const IS_TAKEN: &str = "belongs to another host";
 /// A part of the refusals that end when the node stops being Ready.
 pub const IS_READY: &str = "whose node is Ready";
 
-/// The names of a server, which no worker node can have.
+/// The names of a server, which no worker node can have, and its size.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ServerNames {
@@ -32,6 +32,9 @@ pub struct ServerNames {
     /// The addresses at which clients outside the cluster reach it.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub external: Vec<std::net::IpAddr>,
+    /// The bytes of memory that its host allows it. Earlier versions publish none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub memory: Option<u64>,
 }
 
 impl ServerNames {

@@ -151,7 +151,9 @@ impl CheckArgs {
                 &own,
             )?;
 
-            Ok(super::settings::stored(&api).await?.1["data"]["extend-token-expiration"] != "false")
+            let (_, stored) = super::settings::stored(&api).await?;
+            let value = stored["data"]["extend-token-expiration"].as_str();
+            Ok(value.map(str::trim) == Some("true"))
         });
 
         let answers = CisTarget {

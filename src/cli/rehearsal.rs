@@ -127,6 +127,7 @@ impl BackupState {
             view: self.loaded.state.view(),
             time: self.loaded.time,
             keyring: self.keyring.as_ref(),
+            has_uniform_defaults: self.loaded.state.has(raft_store::Feature::UniformDefaults),
         }
     }
 

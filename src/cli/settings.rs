@@ -1,5 +1,6 @@
 //! `kontiki config get`, `set` and `unset`: the settings that change while the cluster runs.
 
+use api_objects::settings::RemovedSetting;
 use apiserver::{SETTINGS, SETTINGS_NAME};
 use clap::Args;
 use command::failure::{Failure, FailureCode};
@@ -40,6 +41,10 @@ pub(super) struct ConfigUnsetArgs {
 fn name(text: &str) -> Result<String, String> {
     let names = SETTINGS.map(|(name, _)| name);
 
+    if RemovedSetting::named(text).is_some() {
+        return Ok(text.to_owned());
+    }
+
     names.contains(&text).then(|| text.to_owned()).ok_or_else(|| {
         let nearest = values::keys::nearest(text, names).unwrap_or_default();
 
@@ -52,6 +57,12 @@ fn name(text: &str) -> Result<String, String> {
 
 fn assignment(text: &str) -> Result<(String, String), String> {
     let (setting, value) = text.split_once('=').ok_or("expected NAME=VALUE")?;
+
+    // A script that asks for what always holds keeps working.
+    if let Some(removed) = RemovedSetting::named(setting).filter(|removed| removed.value != value) {
+        return Err(removed.explanation());
+    }
+
     Ok((name(setting)?, value.to_owned()))
 }
 

@@ -142,6 +142,9 @@ async fn follow_setting(client: &Client, classes: &[K3sClass]) {
     let settings = caches.follow::<UntypedObject>(views::settings(apiserver::SETTINGS_NAME), |_| true);
     let mut creation = ClassCreation::Never;
 
+    // Until the settings are read, the default is not known to apply.
+    caches.listed().await;
+
     loop {
         let mut keeping = Vec::new();
 
@@ -173,8 +176,8 @@ async fn changed_setting(
 
         let creation = match found.data.get(K3S_CLASSES).map(|value| value.trim()) {
             Some("true") => ClassCreation::Always,
-            Some("on-demand") => ClassCreation::OnDemand,
-            _ => ClassCreation::Never,
+            Some("false") => ClassCreation::Never,
+            _ => ClassCreation::OnDemand,
         };
 
         if creation != present {

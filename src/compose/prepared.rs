@@ -101,10 +101,6 @@ impl PreparedServer {
             .bootstrap_objects
             .extend(config.features.iter().flat_map(super::network::objects));
 
-        api_config
-            .bootstrap_objects
-            .extend(first_settings(&config, &store));
-
         config
             .test
             .as_mut()
@@ -315,35 +311,6 @@ async fn check_node_name(
     }
 }
 
-/// The settings with which a cluster is founded. They are stricter than the defaults; older clusters keep their behaviour.
-fn first_settings(config: &ServerConfig, store: &Store) -> Option<json_tree::Value> {
-    let is_installed = config.administrator == AdminPermissions::ByRole;
-    let is_founded = config.features.is_some() && store.revision().0 == 0 && store.term().is_some();
-    let metadata = json_tree::json!({"namespace": "kube-system", "name": apiserver::SETTINGS_NAME});
-    let mut data = json_tree::json!({"bind-node-names": "true", "extend-token-expiration": "false"});
-
-    if !is_installed {
-        data = json_tree::json!({});
-    }
-
-    data[access::tokens::ECDSA_SETTING] = "true".into();
-    data["ingress-annotations"] = "apply".into();
-    data["k3s-classes"] = "on-demand".into();
-    data[api_objects::datasets::SETTING.0] = "true".into();
-    data[api_objects::volume_backups::SETTING.0] = "1h".into();
-
-    if let Some(limit) = (is_founded && is_installed)
-        .then(apiserver::memory_limit_of_host)
-        .flatten()
-    {
-        data["memory-limit"] = limit.into();
-    }
-
-    is_founded.then(
-        || json_tree::json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": data}),
-    )
-}
-
 /// The objects that let worker nodes join. A server without a node and other servers is for tests, and has none.
 fn for_nodes(
     config: &ServerConfig,
@@ -399,6 +366,7 @@ fn names(config: &ServerConfig, identity: &CertificateNames) -> ServerNames {
         node: config.node.as_ref().map(|node| node.name.clone()),
         names,
         external: config.extras.external.clone(),
+        memory: apiserver::host_memory_bytes(),
     }
 }
 

@@ -1,6 +1,7 @@
 //! The objects that record what has happened or what the servers do. They are no desired state, so they do not go back in time.
 
 use api_objects::datasets::OPERATION;
+use api_objects::settings::unstored_earlier_defaults;
 use api_objects::tree::str_at;
 use api_objects::{images, rehearsal, volume_backups};
 use json_tree::Value;
@@ -92,6 +93,22 @@ pub(crate) fn is_current(key: &Key, present: &Value) -> bool {
     }
 }
 
+/// The settings for tokens that the present object has and an earlier version lacks. That version may be from before the upgrade
+/// that stored them, and its pods then had these values as defaults.
+pub(crate) fn token_settings(
+    key: &Key,
+    earlier: &Value,
+    present: &Value,
+) -> Vec<(&'static str, &'static str)> {
+    if (&*key.resource, &*key.namespace, &*key.name) != (CONFIG_MAPS, SYSTEM, SETTINGS) {
+        return Vec::new();
+    }
+
+    let mut settings = unstored_earlier_defaults(&earlier["data"]);
+    settings.retain(|(name, value)| present["data"][*name] == *value);
+    settings
+}
+
 fn marks_copy(settings: &Value) -> bool {
     !str_at(&settings["data"], rehearsal::SETTING).is_empty()
 }
@@ -123,6 +140,22 @@ impl RestorationPlanner<'_> {
             for change in rehearsal::confine(&key.resource, object) {
                 self.remark(key, format!("{change} (this cluster is a copy)"));
             }
+        }
+    }
+
+    pub(crate) fn keep_token_settings(&mut self, draft: &mut ObjectDraft<'_>) {
+        let Some(present) = &draft.present else { return };
+
+        if self.request.mode != RestoreMode::Restore {
+            return;
+        }
+
+        for (name, value) in token_settings(draft.key, &draft.object, present) {
+            draft.object["data"][name] = value.into();
+            self.remark(
+                draft.key,
+                format!("keeps {name}={value}, which pods may depend on"),
+            );
         }
     }
 

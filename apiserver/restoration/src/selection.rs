@@ -117,6 +117,8 @@ impl RestorationPlanner<'_> {
             || (is_held && !is_same)
             || (is_same && &*key.resource == JOBS && runs::has_finished(present))
             || records::is_current(key, present)
+            || (!self.request.then.has(key)
+                && !records::token_settings(key, &Value::Null, present).is_empty())
     }
 
     /// An object that is left to its controller may be the controller of further ones.

@@ -33,6 +33,7 @@ impl<'a> RestorationPlanner<'a> {
 
         let mut draft = self.draft(key, &earlier);
         self.confine(&mut draft);
+        self.keep_token_settings(&mut draft);
         self.keep_owners(&mut draft, &earlier);
         self.keep_revoked(&mut draft, &earlier);
         self.assign_addresses(&mut draft, &earlier)?;

@@ -155,7 +155,7 @@ impl ApiServerState {
         let permissions = PermissionCache::new(&store, &codec, &catalog, modes, webhooks);
 
         let state = Self {
-            settings: ArcSwap::from_pointee(LiveSettings::of(&View::default())),
+            settings: ArcSwap::from_pointee(LiveSettings::defaults()),
             crowded: Notify::new(),
             sessions: WebSessions::new(config.signer.clone()),
             scans: ScanLimiter::new(config.memory_bytes),
@@ -220,7 +220,8 @@ impl ApiServerState {
     pub(crate) fn apply_settings(&self, view: &View) {
         let settings = match &self.config.server_options.standalone {
             Some(standalone) => standalone.settings(),
-            None => LiveSettings::of(view),
+            None if self.store.has(mvcc::Feature::UniformDefaults) => LiveSettings::of(view, &[]),
+            None => LiveSettings::before_commit(view),
         };
 
         self.codec.encrypt(settings.encrypted.clone());

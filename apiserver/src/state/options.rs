@@ -129,7 +129,8 @@ impl ServerOptions {
 
 impl StandaloneOptions {
     pub(crate) fn settings(&self) -> LiveSettings {
-        let mut settings = LiveSettings::of(&mvcc::View::default());
+        // The server takes the place of kube-apiserver, so its flags have upstream's defaults.
+        let mut settings = LiveSettings::of(&mvcc::View::default(), &api_objects::settings::EARLIER_DEFAULTS);
 
         for (name, value) in &self.settings {
             if let Err(reason) = settings.set(name, value) {

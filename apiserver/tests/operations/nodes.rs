@@ -146,10 +146,15 @@ async fn a_token_obtains_no_name_that_another_host_has() {
             "whose node is Ready",
         );
 
+        assert_says(
+            &asks(holder, 403, "down", &other).await,
+            "has joined with another key",
+        );
+
         for (name, key) in [
             ("new", &other),
             ("up", &own),
-            ("down", &other),
+            ("down", &own),
             ("kubelet-down", &other),
         ] {
             asks(holder, 201, name, key).await;
@@ -157,19 +162,6 @@ async fn a_token_obtains_no_name_that_another_host_has() {
     }
 
     let holder = &holders[0];
-    let settings = json!({"metadata": {"name": "kontiki-settings"}, "data": {"bind-node-names": "true"}});
-    must(&admin, 201, "POST", SYSTEM_MAPS, &settings).await;
-
-    until(async || {
-        send(holder, "POST", REQUESTS, &request(CLIENT, "down", &other))
-            .await
-            .0
-            == 403
-    })
-    .await;
-
-    asks(holder, 201, "down", &own).await;
-    asks(holder, 201, "kubelet-down", &other).await;
     must(&admin, 200, "DELETE", &format!("{NODES}/down"), NONE).await;
     asks(holder, 201, "down", &other).await;
 }

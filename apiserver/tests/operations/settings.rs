@@ -1,7 +1,7 @@
 //! The settings of the cluster for node ports, tokens and Pod Security.
 
 use super::loopback::{must, send};
-use super::{NONE, assert_says, server};
+use super::{NONE, assert_says, server, until};
 use access::UserInfo;
 use access::tokens::{DEFAULT_ISSUER, ServiceAccountSigner};
 use apiserver::{ApiServer, ApiServerConfig, EmbeddingProgram, LoopbackClient};
@@ -165,14 +165,34 @@ async fn only_the_tokens_of_pods_for_the_default_issuer_are_signed_with_ecdsa() 
         .await
         .unwrap_err();
     assert!(why.contains("first run `kontiki upgrade commit`"), "{why}");
-    store.raise_feature_level().await.unwrap();
+    assert_eq!(algorithm(&of_pod(&[]).await), "RS256", "nothing is stored yet");
+
+    let commit = async {
+        until(async || {
+            api.stored_settings()
+                .await
+                .is_some_and(|stored| stored.is_object())
+        })
+        .await;
+        store.raise_feature_level().await.unwrap();
+    };
+
+    tokio::join!(api.keep_earlier_defaults(), commit);
+    set(&api, "history-age", "1d").await;
+
+    assert_eq!(
+        api.stored_settings().await,
+        Some(json!({"ecdsa-tokens": "false", "extend-token-expiration": "true", "history-age": "1d"}))
+    );
+
     assert_eq!(
         algorithm(&of_pod(&[]).await),
         "RS256",
         "a commit changes no token"
     );
 
-    set(&api, "ecdsa-tokens", "true").await;
+    let unset = api.change_settings(&json!({"ecdsa-tokens": null})).await;
+    assert_eq!(unset, Ok(true));
     let token = of_pod(&[]).await;
     assert_eq!(algorithm(&token), "ES256");
     assert_eq!(algorithm(&of_pod(&["vault"]).await), "RS256");
@@ -365,17 +385,26 @@ async fn the_settings_wait_until_no_earlier_version_can_run() {
 
     api.bootstrap().await;
     set(&api, "history-age", "1d").await;
-    set(&api, "ingress-annotations", "warn").await;
+    set(&api, "extend-token-expiration", "true").await;
+
+    // The keys of removed settings are accepted, and keep no other setting from changing.
+    for name in [
+        "bind-node-names",
+        "ingress-annotations",
+        "ingress-shared-hosts",
+        "sized-volumes",
+    ] {
+        set(&api, name, "false").await;
+    }
 
     let wanted = [
         json!({"pod-security": "defaults: {enforce: baseline}"}),
-        json!({"ingress-annotations": "apply\n"}),
-        json!({"sized-volumes": "false"}),
+        json!({"extend-token-expiration": null}),
+        json!({"memory-limit": "auto"}),
         json!({"volume-backup-interval": "never"}),
         json!({"notify-url": ""}),
         json!({"heartbeat-url": ""}),
         json!({"share-images": "false"}),
-        json!({"sized-volumes": "true"}),
         json!({"volume-backup-interval": "1h"}),
     ];
 

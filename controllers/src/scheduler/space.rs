@@ -28,7 +28,7 @@ impl<'a> AllocatedSpace<'a> {
         *sum = sum.saturating_add(bytes);
     }
 
-    /// The room that is left. Without sized volumes, and for an agent of an earlier version, that is the disk of the ephemeral
+    /// The room that is left. For an agent of an earlier version, that is the disk of the ephemeral
     /// storage. `None` if that is unknown too.
     pub(super) fn free(&self, node: &Node) -> Option<u64> {
         let reported = node
@@ -44,10 +44,7 @@ impl<'a> AllocatedSpace<'a> {
             .ok()
         };
 
-        let total = reported
-            .filter(|space| !space.is_advisory)
-            .map(|space| space.bytes)
-            .or_else(disk)?;
+        let total = reported.map(|space| space.bytes).or_else(disk)?;
 
         let taken = [
             self.by_host.get(hostname(node)),
@@ -75,17 +72,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn directories_need_not_fit_the_reported_room() {
-        for (is_advisory, expected) in [(false, 10), (true, 100)] {
-            let space = json!(VolumeSpace {
-                bytes: 10,
-                has_volume_files: true,
-                is_advisory
-            })
-            .to_string();
+    fn the_reported_room_counts_also_if_an_earlier_agent_calls_it_advisory() {
+        let advisory = r#"{"bytes": 10, "hasImages": true, "isAdvisory": true}"#;
 
+        for (annotations, expected) in [(json!({SPACE: advisory}), 10), (json!({}), 100)] {
             let node = json!({
-                "metadata": {"name": "n", "annotations": {SPACE: space}},
+                "metadata": {"name": "n", "annotations": annotations},
                 "status": {"allocatable": {"ephemeral-storage": "100"}},
             });
 

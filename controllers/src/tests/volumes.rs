@@ -308,11 +308,6 @@ async fn a_copy_is_created_and_enlarged_within_the_room_of_its_node() {
     let volume = || api.get(VOLUMES, str_at(&api.get(CLAIMS, "data"), "spec.volumeName"));
     offer(4);
     api.merge("storageclasses", "local", crate::local_storage_class());
-
-    let settings =
-        json!({ "metadata": { "namespace": "kube-system" }, "data": { datasets::SETTING.0: "true" } });
-
-    api.merge("configmaps", "kontiki-settings", settings);
     let _leading = lead(&api, &[ControllerName::VolumeBinder]);
 
     ["data", "other"]

@@ -14,7 +14,7 @@ use json_tree::{Value, json};
 use super::event::warning;
 use super::expansion::{self, ExpansionAction};
 use super::provision::{self, ProvisionAction, ProvisionView};
-use super::{ClaimOrVolume, SETTINGS, VolumeBinder, plan};
+use super::{ClaimOrVolume, VolumeBinder, plan};
 use crate::resources;
 use crate::views::StorageBinding;
 
@@ -43,7 +43,6 @@ impl VolumeBinder {
             taken: node
                 .as_ref()
                 .map_or(0, |node| self.taken(provisioning::hostname(node), &own)),
-            is_sized: self.is_sized(),
             source: source.as_ref(),
         };
 
@@ -215,12 +214,5 @@ impl VolumeBinder {
             .get(&ObjectKey::new("", str_at(&source.tree, "spec.volumeName")))?;
 
         (directories::claim_uid(&volume.tree) == source.metadata.uid).then(|| volume.tree.clone())
-    }
-
-    fn is_sized(&self) -> bool {
-        let settings = self.settings.get(&ObjectKey::new(SETTINGS.0, SETTINGS.1));
-
-        settings
-            .is_some_and(|map| map.tree["data"][datasets::SETTING.0].as_str().map(str::trim) == Some("true"))
     }
 }

@@ -32,7 +32,7 @@ pub use self::provision::storage_class as local_storage_class;
 use self::reclaim::ReclaimAction;
 use crate::protection::{self, StorageCaches};
 use crate::views::pod::using_claim;
-use crate::views::{MetadataOnly, Pod, StorageBinding, WithTree};
+use crate::views::{Pod, StorageBinding, WithTree};
 use crate::{ControllerContext, resources};
 
 type ClaimOrVolume = WithTree<StorageBinding>;
@@ -41,9 +41,6 @@ type ClaimOrVolume = WithTree<StorageBinding>;
 const CLUSTER_SCOPE: &str = "";
 /// The subresource of a write to the object itself.
 const NO_SUBRESOURCE: &str = "";
-
-/// The namespace and the name of the ConfigMap with the settings of the cluster.
-const SETTINGS: (&str, &str) = ("kube-system", "kontiki-settings");
 
 /// Interval at which the controller checks whether a node has set aside the data of a volume.
 const RECLAIM_PAUSE: Duration = Duration::from_secs(2);
@@ -60,7 +57,6 @@ struct VolumeBinder {
     expander: EventRecorder,
     storage: StorageCaches,
     classes: Cache<ClaimOrVolume>,
-    settings: Cache<WithTree<MetadataOnly>>,
     pods: Cache<Pod>,
     /// Claims and volumes. Only claims have a namespace.
     queue: WorkQueue,
@@ -74,14 +70,6 @@ pub(crate) fn start(context: &mut ControllerContext<'_>, storage: &StorageCaches
 
     context.follow(&classes, WatchSource::all(&resources::STORAGE_CLASSES));
 
-    let settings = Cache::<WithTree<MetadataOnly>>::new();
-    let selector = format!("metadata.namespace={},metadata.name={}", SETTINGS.0, SETTINGS.1);
-
-    context.follow(
-        &settings,
-        WatchSource::all(&resources::CONFIG_MAPS).fields(&selector),
-    );
-
     let client = context.client("persistent-volume-binder");
     let recorder = context.recorder(&client, "persistentvolume-controller");
 
@@ -89,7 +77,6 @@ pub(crate) fn start(context: &mut ControllerContext<'_>, storage: &StorageCaches
         storage.claims.synced(),
         storage.volumes.synced(),
         classes.synced(),
-        settings.synced(),
     ];
 
     let expander = context.recorder(&client, "volume_expand");
@@ -102,7 +89,6 @@ pub(crate) fn start(context: &mut ControllerContext<'_>, storage: &StorageCaches
         recorder,
         storage: storage.clone(),
         classes,
-        settings,
         pods: pods.clone(),
         queue: queue.clone(),
     };

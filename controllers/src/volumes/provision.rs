@@ -32,8 +32,6 @@ pub(super) struct ProvisionView<'a> {
     pub(super) node: Option<&'a Value>,
     /// The size of the other built-in volumes of that node.
     pub(super) taken: u64,
-    /// The setting [`datasets::SETTING`].
-    pub(super) is_sized: bool,
     /// The volume of the claim that is to be cloned, if that is bound.
     pub(super) source: Option<&'a Value>,
 }
@@ -59,7 +57,8 @@ pub(super) fn step(claim: &Value, facts: &ProvisionView<'_>) -> ProvisionAction 
         return ProvisionAction::Reschedule(None);
     };
 
-    let space = VolumeSpace::of(node).filter(|_| facts.is_sized);
+    // An agent of an earlier version reports no room, and can only create directories.
+    let space = VolumeSpace::of(node);
     let dataset_id = space.map(|_| datasets::FIRST);
     let volume = provisioning::volume(claim, facts.class, provisioning::hostname(node), dataset_id);
 
@@ -119,28 +118,21 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_needs_the_setting_and_a_node_with_room() {
+    fn a_copy_needs_a_node_with_room() {
         let space = format!(r#"{{"bytes": {}, "hasImages": true}}"#, 3_u64 << 30);
         let old = json!({});
         let new = json!({"metadata": {"name": "n", "annotations": {datasets::SPACE: space}}});
 
-        for (node, is_sized, taken, expected) in [
-            (Some(&new), true, 1 << 30, "create pvc-u_first"),
-            (
-                Some(&new),
-                true,
-                2 << 30,
-                "again: the node n has only 1Gi for volumes",
-            ),
-            (Some(&new), false, 2 << 30, "create pvc-u"),
-            (Some(&old), true, 0, "create pvc-u"),
-            (None, true, 0, "again: "),
+        for (node, taken, expected) in [
+            (Some(&new), 1 << 30, "create pvc-u_first"),
+            (Some(&new), 2 << 30, "again: the node n has only 1Gi for volumes"),
+            (Some(&old), 0, "create pvc-u"),
+            (None, 0, "again: "),
         ] {
             let facts = ProvisionView {
                 class: &storage_class(),
                 node,
                 taken,
-                is_sized,
                 source: None,
             };
 
@@ -183,7 +175,6 @@ mod tests {
                 class: &class,
                 node: Some(&foreign),
                 taken: 0,
-                is_sized: true,
                 source,
             };
 

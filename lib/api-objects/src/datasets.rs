@@ -12,8 +12,6 @@ use crate::directories::{self, HOSTNAME, ROOT, annotation};
 use crate::ids::{DatasetId, VolumeName};
 use crate::tree::{remove, set, str_at};
 
-/// The setting of the cluster that gives new volumes a dataset, the type `local` and a size, and its default.
-pub const SETTING: (&str, &str) = ("sized-volumes", "false");
 /// Annotation of a Node, a [`VolumeSpace`] in JSON. Only a node that has it can hold datasets and execute volume commands.
 pub const SPACE: &str = "kontiki.local/volume-space";
 /// Annotation of a Node: the volumes that are directories and hold more than their size, as `NAME=BYTES` separated by commas.
@@ -65,9 +63,6 @@ pub struct VolumeSpace {
     /// Whether the node can mount volume files. Otherwise its datasets are directories without a limit.
     #[serde(rename = "hasImages")]
     pub has_volume_files: bool,
-    /// Whether [`SETTING`] is off. New volumes are then directories, which need not fit `bytes`.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub is_advisory: bool,
 }
 
 impl Dataset {

@@ -105,7 +105,7 @@ pub fn ignored_parameter(class: &Value, volume: &Value) -> Option<String> {
 
     if volume["spec"]["hostPath"].is_object() {
         return options.next().map(|option| {
-            format!("the mount option {option} of the class has no effect without the setting sized-volumes")
+            format!("the mount option {option} of the class has no effect on a node of an earlier version")
         });
     }
 

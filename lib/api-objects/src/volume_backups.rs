@@ -11,7 +11,7 @@ use crate::kept;
 use crate::tree::list_at;
 
 /// The setting of the cluster with the interval of volumes whose claims name none, and its default.
-pub const SETTING: (&str, &str) = ("volume-backup-interval", NEVER);
+pub const SETTING: (&str, &str) = ("volume-backup-interval", "1h");
 /// Annotation of a claim: its own interval.
 pub const INTERVAL: &str = "kontiki.local/backup-interval";
 /// Annotation of a volume, a [`VolumeBackupStatus`] in JSON.

@@ -639,7 +639,6 @@ pub fn space(room: VolumeDiskSpace, datasets: &[ListedDataset], loose: u64) -> V
     VolumeSpace {
         bytes,
         has_volume_files: volume_file::support(Path::new(ROOT)).obstacle.is_none(),
-        is_advisory: false,
     }
 }
 

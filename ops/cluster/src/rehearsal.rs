@@ -19,6 +19,7 @@ use std::sync::Arc;
 use access::pki::{CertificateAuthority, JoinToken};
 use access::seal::{Keyring, OsRandom};
 use api_objects::images::PushedImageRecord;
+use api_objects::settings::unstored_earlier_defaults;
 use api_objects::tree::{remove, set};
 use apiserver::stored;
 use apiserver::transfer::StorageConverter;
@@ -46,6 +47,8 @@ pub struct OriginalCluster<'a> {
     pub time: Timestamp,
     /// Without its keys, the copy lacks all encrypted objects.
     pub keyring: Option<&'a Keyring>,
+    /// Whether it had [`raft_store::Feature::UniformDefaults`], as every copy has.
+    pub has_uniform_defaults: bool,
 }
 
 /// What becomes of the built-in volumes.
@@ -304,6 +307,12 @@ fn marked_settings(original: OriginalCluster<'_>, mark: String) -> Value {
 
     for (name, _) in plan::OUTWARD_SETTINGS {
         remove(&mut settings["data"], name);
+    }
+
+    if !original.has_uniform_defaults {
+        for (name, value) in unstored_earlier_defaults(&settings["data"]) {
+            settings["data"][name] = value.into();
+        }
     }
 
     settings["data"][api_objects::rehearsal::SETTING] = mark.into();

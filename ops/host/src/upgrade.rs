@@ -2,6 +2,7 @@
 //!
 //! The plan is computed from facts that the caller has collected, so it can be shown and tested without touching a host.
 
+pub mod changes;
 pub mod hosts;
 pub mod login;
 pub mod release;
@@ -17,6 +18,7 @@ use kontiki_cluster::peers::{ListedMember, MemberList, MemberRole};
 use serde::Serialize;
 
 use crate::finding::{HostCheckResult, HostFinding};
+use changes::EarlierCluster;
 
 /// A backup without an archive is too old to return to after this time.
 const BACKUP_AGE_MAX: jiff::SignedDuration = jiff::SignedDuration::from_hours(1);
@@ -44,6 +46,8 @@ pub struct UpgradeFacts {
     pub disk: Option<(u64, u64)>,
     /// The result of [`of_operations`].
     pub operations: Option<HostFinding>,
+    /// The objects of a cluster whose defaults change with this version.
+    pub earlier: Option<EarlierCluster>,
 }
 
 /// The result of `kontiki upgrade plan`.
@@ -112,6 +116,10 @@ impl UpgradeFacts {
         findings.extend(self.of_apis());
         findings.extend([self.of_backup(now), self.of_disk()]);
         findings.extend(self.operations.clone());
+
+        if let Some(earlier) = &self.earlier {
+            findings.extend(earlier.changes(self.is_archived));
+        }
 
         UpgradePlan {
             to: env!("CARGO_PKG_VERSION"),

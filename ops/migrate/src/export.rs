@@ -148,7 +148,7 @@ pub async fn to_etcd(
             &mut report,
         )?;
 
-        note_settings(server, member.view(), &mut report)?;
+        note_settings(server, &member, &mut report)?;
         let stored = member.view().list("persistentvolumes", None, None);
 
         // The snapshot has been written, so each can be read.
@@ -361,7 +361,7 @@ fn write_keys(
 fn public_keys(tokens: &KeyLineage, view: &View) -> Option<String> {
     let settings = apiserver::stored::own_config_map(view, apiserver::SETTINGS_NAME);
     let has_ecdsa =
-        settings.is_some_and(|(map, _)| map["data"][ECDSA_SETTING].as_str().map(str::trim) == Some("true"));
+        settings.is_none_or(|(map, _)| map["data"][ECDSA_SETTING].as_str().map(str::trim) != Some("false"));
     let mut text = String::new();
 
     for generation in tokens.trusted() {
@@ -376,15 +376,21 @@ fn public_keys(tokens: &KeyLineage, view: &View) -> Option<String> {
     Some(text)
 }
 
-fn note_settings(server: &Path, view: &View, report: &mut ExportReport) -> Result<(), Failure> {
+fn note_settings(server: &Path, member: &StoppedMember, report: &mut ExportReport) -> Result<(), Failure> {
+    let view = member.view();
     let cluster = ClusterSettings::read(server)?.unwrap_or_default();
     let stored = apiserver::stored::own_config_map(view, apiserver::SETTINGS_NAME);
     let stored = stored.map(|(map, _)| map).unwrap_or_default();
 
-    let settings: BTreeMap<&str, &str> = entries_at(&stored, "data")
+    let mut settings: BTreeMap<&str, &str> = entries_at(&stored, "data")
         .into_iter()
         .filter(|(_, value)| !value.is_empty())
         .collect();
+
+    // Upstream has the other default.
+    if member.frozen().has(raft_store::Feature::UniformDefaults) {
+        settings.entry("extend-token-expiration").or_insert("false");
+    }
 
     let issuers = settings
         .get("service-account-issuer")

@@ -7,6 +7,7 @@ use json_tree::{Value, json};
 use kontiki_backup::request::{BackupReport, BackupRequest};
 use kontiki_cluster::skew::can_follow;
 use kontiki_host::finding::HostFinding;
+use kontiki_host::upgrade::changes::EarlierCluster;
 use kontiki_host::upgrade::{UpgradeFacts, of_operations};
 use netproxy::views::{items, text};
 use serde::Deserialize as _;
@@ -56,6 +57,11 @@ pub(super) async fn run(
     facts.operations = operations(api).await;
     versions(api, &mut facts).await?;
     old_apis(api, &mut facts).await?;
+
+    if facts.level < raft_store::Feature::UniformDefaults.level() {
+        facts.earlier = Some(earlier_cluster(api).await?);
+    }
+
     let plan = facts.plan(jiff::Timestamp::now());
     let findings = plan.findings.iter().map(ToString::to_string);
 
@@ -101,6 +107,21 @@ pub(super) async fn operations(api: &UserClient) -> Option<HostFinding> {
 
         open.map(|one| (safe(&one.kind), safe(&one.id))).collect()
     }))
+}
+
+async fn earlier_cluster(api: &UserClient) -> Result<EarlierCluster, Failure> {
+    let list = async |path: &str| Ok::<_, Failure>(items(&api.get(path, &[]).await?["items"]).to_vec());
+    let (_, settings) = crate::cli::settings::stored(api).await?;
+
+    Ok(EarlierCluster {
+        settings: settings["data"].clone(),
+        nodes: list("/api/v1/nodes").await?,
+        claims: list("/api/v1/persistentvolumeclaims").await?,
+        volumes: list("/api/v1/persistentvolumes").await?,
+        storage_classes: list("/apis/storage.k8s.io/v1/storageclasses").await?,
+        ingresses: list("/apis/networking.k8s.io/v1/ingresses").await?,
+        ingress_classes: list("/apis/networking.k8s.io/v1/ingressclasses").await?,
+    })
 }
 
 async fn versions(api: &UserClient, facts: &mut UpgradeFacts) -> Result<(), Failure> {

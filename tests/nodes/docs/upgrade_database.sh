@@ -60,7 +60,6 @@ features_wait() {
     [ "$level" -lt 5 ] || return 0
     PATIENCE=0 waits config set preview=1.37
     [ -n "$early" ] || return 0
-    PATIENCE=0 waits config set sized-volumes=true
     PATIENCE=0 waits config set volume-backup-interval=never
     PATIENCE=0 waits volume move data-db-worker-0 --to worker
     PATIENCE=0 waits image push "$shared/busybox.tar"
@@ -71,8 +70,6 @@ features_wait() {
 # The steps of the changelog after an upgrade to 0.3.0.
 switch_on() {
     local volume before
-    kontiki config set sized-volumes=true
-    kontiki config set volume-backup-interval=1h
     for node in "${databases[@]}"; do
         volume=$(kubectl get pvc "data-db-$node-0" -o 'jsonpath={.spec.volumeName}')
         shows '*"last":*' kubectl get pv "$volume" -o 'jsonpath={.metadata.annotations.kontiki\.local/backup}'

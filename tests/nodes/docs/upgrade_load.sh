@@ -133,7 +133,6 @@ commit() {
     kontiki upgrade commit
     # Only a commit that raises the feature level closes the way back.
     [ "$(kontiki upgrade status)" = "$before" ] || gives 7 'the upgrade is committed' rollback
-    kontiki config set ingress-annotations=apply
     intact
     touch "$shared/stop"
     eventually test -e "$shared/inserted"

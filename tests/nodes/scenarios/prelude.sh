@@ -110,3 +110,14 @@ change() { kubectl patch "$1" --type merge -p "spec: $2" >/dev/null; }
 for host in ${KONTIKI_TEST_NO_LOOP:+*/kontiki.pid}; do
     on "${host%/*}" sh -c 'touch /run/no-loop && mount --bind -o ro /run/no-loop /dev/loop-control'
 done
+
+# directory_volume NAMESPACE CLAIM NODE: gives a claim a volume of the type hostPath, as earlier versions have created them.
+directory_volume() {
+    local uid size
+    read -r uid size < <(kubectl -n "$1" get "pvc/$2" -o 'jsonpath={.metadata.uid} {.spec.resources.requests.storage}{"\n"}')
+    apply v1 PersistentVolume "pvc-$uid, annotations: {pv.kubernetes.io/provisioned-by: kontiki.local/directory}" "spec: {
+        accessModes: [ReadWriteOnce], capacity: {storage: $size}, storageClassName: local, persistentVolumeReclaimPolicy: Delete,
+        claimRef: {kind: PersistentVolumeClaim, apiVersion: v1, namespace: $1, name: $2, uid: $uid},
+        hostPath: {path: /var/lib/kontiki/volumes/pvc-$uid, type: DirectoryOrCreate},
+        nodeAffinity: {required: {nodeSelectorTerms: [{matchExpressions: [{key: kubernetes.io/hostname, operator: In, values: [$3]}]}]}}}"
+}

@@ -96,10 +96,9 @@ for way in cancel delete; do
 done
 
 # An old directory is converted on its own node, once its files fit.
-"$KONTIKI" config set sized-volumes=false >/dev/null
 claim old
+directory_volume default old agent-0
 user legacy old
-"$KONTIKI" config set sized-volumes=true >/dev/null
 shows '/var/*' field "pv/$(volume old)" .spec.hostPath.path
 inside legacy 'echo kept >/v/file; dd if=/dev/urandom of=/v/large bs=1M count=20 2>/dev/null'
 once '*the files of old do not fit*enlarge the claim default/old*' 7 volume move old --to "$(node_of old)"

@@ -220,6 +220,20 @@ fn a_copy_stays_confined() {
 }
 
 #[test]
+fn settings_from_before_an_upgrade_keep_the_tokens_of_pods_as_they_are() {
+    let settings = |data| system("configmaps/kontiki-settings s", json!({"data": data}));
+    let upgraded = || settings(json!({"history-age": "2d", "extend-token-expiration": "true"}));
+    let earlier = settings(json!({"history-age": "1d"}));
+
+    run(RestoreMode::Restore, EVERYTHING, &[earlier], &[upgraded()]).is(&[
+        "updates configmaps/kontiki-settings",
+        "warning: configmaps/kontiki-settings keeps extend-token-expiration=true",
+    ]);
+
+    run(RestoreMode::Restore, EVERYTHING, &[], &[upgraded()]).is(&["keeps configmaps/kontiki-settings"]);
+}
+
+#[test]
 fn a_restored_cluster_says_what_is_valid_again() {
     let finished = json!({"status": {"conditions": [{"type": "Complete", "status": "True"}]}});
 

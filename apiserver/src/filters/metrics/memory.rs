@@ -33,27 +33,6 @@ pub(crate) fn allowed_bytes() -> usize {
     usize::try_from(memory::allowed_bytes().unwrap_or(UNKNOWN_BYTES)).unwrap_or(usize::MAX)
 }
 
-/// The setting `memory-limit` for a cluster that is founded on this host. `None` if the default is low enough.
-pub fn memory_limit_of_host() -> Option<String> {
-    limit_for(ProcessMemory::now()?.host_bytes)
-}
-
-/// A leader takes three to four times the size of pods and their workloads, and little more than the size of other objects.
-fn limit_for(host_bytes: u64) -> Option<String> {
-    let mebibytes = ((host_bytes >> 20) / 4).max(64);
-    (mebibytes < 8 << 10).then(|| format!("{mebibytes}Mi"))
-}
-
-#[test]
-fn the_limit_of_a_new_cluster_is_a_quarter_of_a_small_host() {
-    let limits = [1 << 20, 2 << 30, 32 << 30].map(limit_for);
-
-    assert_eq!(
-        limits.each_ref().map(Option::as_deref),
-        [Some("64Mi"), Some("512Mi"), None]
-    );
-}
-
 #[test]
 fn memory_is_short_from_three_quarters_of_the_limit() {
     let is_short = |host_bytes| {

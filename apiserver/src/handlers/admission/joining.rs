@@ -22,8 +22,6 @@ struct NodeNameStatus<'a> {
     is_ready: bool,
     /// The id of the key of the host that has the name.
     host_key: Option<&'a str>,
-    /// Whether the name stays with its host while the node is not Ready.
-    is_kept: bool,
 }
 
 /// Returns why the holder of a token may not send this request.
@@ -70,7 +68,6 @@ fn taken(review: &mut PluginRequest<'_>, name: &str, request: &VerifiedCsr) -> O
         // A Node that cannot be read may be Ready.
         is_ready: is_ready(&node) || (revision.is_some() && node.is_null()),
         host_key: node["metadata"]["annotations"][HOST_KEY].as_str(),
-        is_kept: review.context.server.settings.load().binds_node_names,
     };
 
     known.refusal(name, &signing::key_id(request))
@@ -94,9 +91,9 @@ impl NodeNameStatus<'_> {
         match self.host_key {
             _ if self.is_of_server => Some(format!("{taken}, which is a server; choose another name")),
             Some(bound) if bound == key => None,
-            Some(_) if self.is_kept => Some(format!("{taken}, which has joined with another key; {fix}")),
-            _ if self.is_ready => Some(format!("{taken}, {IS_READY}; {fix}")),
-            _ => None,
+            Some(_) => Some(format!("{taken}, which has joined with another key; {fix}")),
+            None if self.is_ready => Some(format!("{taken}, {IS_READY}; {fix}")),
+            None => None,
         }
     }
 }

@@ -1,10 +1,11 @@
 //! Refuses settings of the cluster that the servers would ignore, or that would hide objects.
 
 use super::{AdmissionOperation, PluginRequest};
-use crate::resources::settings::{LiveSettings, NAME, OF_ACCESS, TokenSettings, receivers};
+use crate::resources::settings::{AUTOMATIC, LiveSettings, NAME, OF_ACCESS, TokenSettings, receivers};
 use crate::resources::status::{ApiError, ApiResult};
 use access::tokens::ECDSA_SETTING;
-use api_objects::{datasets, images, volume_backups};
+use api_objects::settings::{RemovedSetting, unstored_earlier_defaults};
+use api_objects::{images, volume_backups};
 use kinds::gates::GateAge;
 use kinds::{field, tree};
 use mvcc::Feature;
@@ -77,11 +78,6 @@ fn conflicts(
     let has_peers = server.config.host.as_ref().is_some_and(|host| host.has_peers());
     let lacks = |feature| has_peers && !server.store.has(feature);
 
-    // A cluster that has the value without the level can still change its other settings.
-    if lacks(Feature::IngressAnnotations) && wanted.applies_annotations && !present.applies_annotations {
-        refuse("ingress-annotations", UNCOMMITTED.to_owned());
-    }
-
     // The previous version refuses all changes of the settings while a name is there that it does not know, whatever its value.
     let is_new = |name: &&str| {
         let value = object["data"].get(*name);
@@ -89,17 +85,24 @@ fn conflicts(
     };
 
     // Also for a single server: after a rollback, it would refuse the tokens of all pods.
-    if !server.store.has(Feature::LaterSettings) && is_new(&ECDSA_SETTING) {
+    if !server.store.has(Feature::LaterSettings) && is_new(&ECDSA_SETTING) && wanted.tokens.allows_ecdsa {
         refuse(ECDSA_SETTING, UNCOMMITTED.to_owned());
     }
 
+    if lacks(Feature::UniformDefaults) {
+        for name in need_uniform_defaults(object, old) {
+            refuse(name, UNCOMMITTED.to_owned());
+        }
+    }
+
+    for (name, _) in tree::entries_at(object, "data") {
+        if let Some(removed) = RemovedSetting::named(name).filter(|_| is_new(&name)) {
+            review.context.warnings.add(removed.explanation());
+        }
+    }
+
     if lacks(Feature::Datasets) {
-        let names = [
-            datasets::SETTING.0,
-            volume_backups::SETTING.0,
-            receivers::NOTIFY,
-            receivers::HEARTBEAT,
-        ];
+        let names = [volume_backups::SETTING.0, receivers::NOTIFY, receivers::HEARTBEAT];
 
         names
             .into_iter()
@@ -174,6 +177,23 @@ fn conflicts(
     }
 
     Ok(errors)
+}
+
+/// The settings that a change leaves to a default which the previous version lacks.
+fn need_uniform_defaults(object: &Tree, old: Option<&Tree>) -> Vec<&'static str> {
+    let was_stored = |name: &&str| old.is_some_and(|old| old["data"].get(*name).is_some());
+
+    let mut names: Vec<_> = unstored_earlier_defaults(&object["data"])
+        .into_iter()
+        .map(|(name, _)| name)
+        .filter(was_stored)
+        .collect();
+
+    if tree::str_at(&object["data"], "memory-limit").trim() == AUTOMATIC {
+        names.push("memory-limit");
+    }
+
+    names
 }
 
 /// Names a load balancer that has a port of this range on the addresses of nodes, and would lose them.

@@ -1,10 +1,12 @@
 //! The settings of a cluster that can change while it runs. They are the data of one ConfigMap, which every server follows.
 
+mod memory_limit;
 mod pod_security;
 pub mod receivers;
 mod required_quotas;
 mod tokens;
 
+pub(crate) use memory_limit::{AUTOMATIC, MEMORY_BYTES_MAX, servers_key};
 pub(crate) use pod_security::PodSecuritySettings;
 pub(crate) use required_quotas::read as read_required_quotas;
 pub(crate) use tokens::TokenSettings;
@@ -13,7 +15,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use access::tokens::ECDSA_SETTING;
-use api_objects::{datasets, directories, images, volume_backups};
+use api_objects::settings::{EARLIER_DEFAULTS, RemovedSetting};
+use api_objects::{directories, images, volume_backups};
 use jiff::{Span, SpanRelativeTo};
 use kinds::core::pod::admission::TolerationSeconds;
 use kinds::quota::QuotaRequirement;
@@ -24,27 +27,24 @@ use schema::Tree;
 /// The name of the ConfigMap in kube-system.
 pub const NAME: &str = "kontiki-settings";
 
-/// Each setting with its default.
-pub const DEFAULTS: [(&str, &str); 32] = [
+/// Each setting with its default, which is the same in every cluster.
+pub const DEFAULTS: [(&str, &str); 28] = [
     ("acme", ""),
     ("api-audiences", ""),
-    ("bind-node-names", "false"),
     ("copy-of", ""),
     directories::SETTING,
-    (ECDSA_SETTING, "false"),
+    (ECDSA_SETTING, "true"),
     ("encrypt-resources", ""),
-    ("extend-token-expiration", "true"),
+    ("extend-token-expiration", "false"),
     ("feature-gates", ""),
     (receivers::HEARTBEAT, ""),
     ("history-age", "7d"),
     ("history-size", "1Gi"),
-    ("ingress-annotations", "warn"),
     ("ingress-external-names", "false"),
     ("ingress-proxy-protocol", ""),
-    ("ingress-shared-hosts", "warn"),
     ("ingress-trusted-proxies", ""),
-    ("k3s-classes", "false"),
-    ("memory-limit", "8Gi"),
+    ("k3s-classes", "on-demand"),
+    ("memory-limit", AUTOMATIC),
     (receivers::NOTIFY, ""),
     ("pod-security", ""),
     ("preview", ""),
@@ -54,7 +54,6 @@ pub const DEFAULTS: [(&str, &str); 32] = [
     ("service-account-jwks-uri", ""),
     ("service-node-port-range", "30000-32767"),
     images::SHARING,
-    datasets::SETTING,
     ("tolerate-not-ready", "300"),
     ("tolerate-unreachable", "300"),
     volume_backups::SETTING,
@@ -76,10 +75,6 @@ const MEMORY_BYTES_MIN: u64 = 1 << 20;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct LiveSettings {
-    /// Whether the annotations of Ingresses have effect.
-    pub(crate) applies_annotations: bool,
-    /// Whether the name of a node that is not Ready stays reserved for its host.
-    pub(crate) binds_node_names: bool,
     /// The cluster of which this one is a copy for a rehearsal; empty for any other cluster.
     pub(crate) copy_of: String,
     /// The resources that are encrypted besides Secrets, by their names in the store.
@@ -90,6 +85,8 @@ pub(crate) struct LiveSettings {
     pub(crate) history: HistoryRetention,
     /// The size of all objects from which growth is refused.
     pub(crate) memory_bytes_max: usize,
+    /// What the value `auto` of that limit means at present.
+    memory_bytes_automatic: usize,
     /// The first and the last port that Services get.
     pub(crate) node_ports: (u16, u16),
     pub(crate) pod_security: PodSecuritySettings,
@@ -104,7 +101,7 @@ pub(crate) struct LiveSettings {
 /// # Errors
 /// The text says what is expected.
 pub fn check_setting(name: &str, value: &str) -> Result<(), String> {
-    LiveSettings::of(&View::default()).set(name, value)
+    LiveSettings::defaults().set(name, value)
 }
 
 pub(crate) fn key() -> Key {
@@ -112,14 +109,24 @@ pub(crate) fn key() -> Key {
 }
 
 impl LiveSettings {
-    /// The settings in a view. A value that another version has stored and this one does not understand has no effect.
-    pub(crate) fn of(view: &View) -> Self {
+    /// The settings of a cluster that stores none.
+    pub(crate) fn defaults() -> Self {
+        Self::of(&View::default(), &[])
+    }
+
+    /// The settings of a cluster that has not reached [`mvcc::Feature::UniformDefaults`]. Its applications keep the earlier
+    /// defaults from the start of the server on, also before these are stored.
+    pub(crate) fn before_commit(view: &View) -> Self {
+        Self::of(view, &EARLIER_DEFAULTS)
+    }
+
+    /// The settings in a view. `unstored` precedes the defaults. A value that another version has stored and this one does not
+    /// understand has no effect.
+    pub(crate) fn of(view: &View, unstored: &[(&str, &str)]) -> Self {
         let stored = crate::stored::own_config_map(view, NAME);
         let stored: Tree = stored.map(|(map, _)| map).unwrap_or_default();
 
         let mut settings = Self {
-            applies_annotations: false,
-            binds_node_names: false,
             copy_of: String::new(),
             encrypted: BTreeSet::new(),
             extends_tokens: false,
@@ -129,6 +136,7 @@ impl LiveSettings {
                 bytes: 0,
             },
             memory_bytes_max: 0,
+            memory_bytes_automatic: memory_limit::of_cluster(view),
             node_ports: (0, 0),
             pod_security: PodSecuritySettings::default(),
             required_quotas: Vec::new(),
@@ -138,6 +146,7 @@ impl LiveSettings {
 
         for (name, value) in DEFAULTS
             .into_iter()
+            .chain(unstored.iter().copied())
             .chain(kinds::tree::entries_at(&stored, "data"))
         {
             if let Err(reason) = settings.set(name, value) {
@@ -158,9 +167,6 @@ impl LiveSettings {
         match name {
             "acme" => check_acme_directory(value)?,
             "api-audiences" => self.tokens.set_audiences(value)?,
-            "bind-node-names" => {
-                self.binds_node_names = value.parse().map_err(|_| "must be true or false")?
-            }
             "copy-of" => value.clone_into(&mut self.copy_of),
             // The node agents read it.
             "deleted-volumes-age" => {
@@ -185,23 +191,18 @@ impl LiveSettings {
                 self.history.bytes = bytes.ok_or("must be 0, or a size of at least 64Mi")?;
             }
             // The ingress controller reads them.
-            "ingress-annotations" if matches!(value, "apply" | "warn") => {
-                self.applies_annotations = value == "apply"
-            }
-            "ingress-annotations" => return Err("must be apply or warn".to_owned()),
             "ingress-proxy-protocol" | "ingress-trusted-proxies" => check_ranges(value)?,
-            "ingress-shared-hosts" if matches!(value, "warn" | "refuse") => {}
-            "ingress-shared-hosts" => return Err("must be warn or refuse".to_owned()),
             // The leader or the endpoints for images read them.
             "k3s-classes" if matches!(value, "true" | "false" | "on-demand") => {}
             "k3s-classes" => return Err("must be true, false or on-demand".to_owned()),
             "ingress-external-names" | "share-images" => {
                 value.parse::<bool>().map_err(|_| "must be true or false")?;
             }
+            "memory-limit" if value == AUTOMATIC => self.memory_bytes_max = self.memory_bytes_automatic,
             "memory-limit" => {
                 let bytes = bytes()
                     .filter(|bytes| *bytes >= MEMORY_BYTES_MIN)
-                    .ok_or("must be a size of at least 1Mi")?;
+                    .ok_or("must be auto, or a size of at least 1Mi")?;
 
                 self.memory_bytes_max = usize::try_from(bytes).unwrap_or(usize::MAX);
             }
@@ -215,14 +216,12 @@ impl LiveSettings {
             "service-account-issuer" => self.tokens.set_issuers(value)?,
             "service-account-jwks-uri" => self.tokens.set_jwks_uri(value)?,
             "service-node-port-range" => self.node_ports = port_range(value)?,
-            "sized-volumes" => {
-                value.parse::<bool>().map_err(|_| "must be true or false")?;
-            }
             "tolerate-not-ready" => self.tolerations.not_ready = seconds(value)?,
             "tolerate-unreachable" => self.tolerations.unreachable = seconds(value)?,
             "volume-backup-interval" => {
                 volume_backups::interval(value).map_err(|why| why.to_string())?;
             }
+            _ if RemovedSetting::named(name).is_some() => {}
             _ => return Err(unknown(name)),
         }
 
@@ -323,8 +322,6 @@ mod tests {
     #[test]
     fn values_of_volumes_are_checked() {
         for (name, value, is_valid) in [
-            ("sized-volumes", "true", true),
-            ("sized-volumes", "yes", false),
             ("volume-backup-interval", "1m", true),
             ("volume-backup-interval", "never", true),
             ("volume-backup-interval", "59s", false),
@@ -336,7 +333,7 @@ mod tests {
 
     #[test]
     fn values_are_checked() {
-        let mut settings = LiveSettings::of(&View::default());
+        let mut settings = LiveSettings::defaults();
 
         assert_eq!(
             settings.history,
@@ -362,15 +359,12 @@ mod tests {
             ("history-size", "0", true),
             ("history-size", "1Mi", false),
             ("memory-limit", " 2Gi\n", true),
+            ("memory-limit", "auto", true),
             ("memory-limit", "2GB", false),
             ("memory-limit", "512m", false),
             ("encrypt-resources", "configmaps, widgets.example.com,", true),
             ("encrypt-resources", "deployments", false),
             ("encrypt-resources", "role.rbac.authorization.k8s.io", false),
-            ("ingress-shared-hosts", "refuse", true),
-            ("ingress-shared-hosts", "deny", false),
-            ("ingress-annotations", "apply", true),
-            ("ingress-annotations", "true", false),
             ("ingress-trusted-proxies", "192.0.2.7, fd00::/64", true),
             ("ingress-proxy-protocol", "10.0.0.0/33", false),
             ("ingress-proxy-protocol", "true", false),

@@ -11,7 +11,7 @@ pub(crate) struct TokenSettings {
     audiences: Vec<String>,
     /// The URL of the keys in the discovery document; empty for that of the server which is asked.
     pub(crate) jwks_uri: String,
-    pub(super) allows_ecdsa: bool,
+    pub(crate) allows_ecdsa: bool,
 }
 
 impl Default for TokenSettings {

@@ -36,9 +36,9 @@ pub(crate) async fn run(server: Arc<ApiServerState>) {
         let view = server.store.view();
         server.apply_settings(&view);
 
-        let watcher = server
-            .store
-            .watch(Interest::Object(settings::key()), view.revision());
+        // The memory of the servers decides the default of `memory-limit`.
+        let watchers = [settings::key(), settings::servers_key()]
+            .map(|key| server.store.watch(Interest::Object(key), view.revision()));
 
         drop(view);
         let gates = server.catalog().gates;
@@ -48,10 +48,19 @@ pub(crate) async fn run(server: Arc<ApiServerState>) {
             tasks::spawn(panics::retrying("settings", move || prepare(server.clone())));
         }
 
-        let Ok(mut watcher) = watcher else { continue };
+        let [Ok(mut of_settings), Ok(mut of_servers)] = watchers else {
+            continue;
+        };
+
+        let changed = async {
+            tokio::select! {
+                change = of_settings.next() => change,
+                change = of_servers.next() => change,
+            }
+        };
 
         if matches!(
-            server.stopping.run_until_cancelled(watcher.next()).await,
+            server.stopping.run_until_cancelled(changed).await,
             None | Some(Err(WatchEnd::Stopped))
         ) {
             return;

@@ -6,7 +6,7 @@ use std::io;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use api_objects::datasets::{Dataset, FULL, MISSING_DISK, OVERSIZED, SETTING, SPACE, STRAY, VolumeSpace};
+use api_objects::datasets::{Dataset, FULL, MISSING_DISK, OVERSIZED, SPACE, STRAY, VolumeSpace};
 use api_objects::directories::ROOT;
 use json_tree::{Value, json};
 use k8s_openapi::api::core::v1::Node;
@@ -23,8 +23,6 @@ const LISTED_MAX: usize = 50;
 const STRAYS_EVERY: Duration = Duration::from_mins(2);
 /// Time until a suspicion is checked again. During a move, no volume names the old or the new data for a moment.
 const CONFIRM_AFTER: Duration = Duration::from_secs(20);
-/// Time between two reads of the settings of the cluster.
-const SETTINGS_EVERY: Duration = Duration::from_mins(1);
 
 #[derive(Default)]
 pub(super) struct VolumeDiskReporter {
@@ -33,27 +31,13 @@ pub(super) struct VolumeDiskReporter {
     /// Each dataset that no volume named at the last check, and whether that was so at the check before.
     strays: BTreeMap<Dataset, bool>,
     checked: Option<Instant>,
-    /// Whether the cluster has no sized volumes, and when that was read.
-    advisory: Option<(bool, Instant)>,
 }
 
 /// The value of [`SPACE`] for a Node that has none. It reads no directory, and therefore errs on the side of less room.
 pub async fn first_space(shared: &AgentContext) -> String {
     let room = VolumeDiskMeter::new(shared).await.read();
-    let is_advisory = is_advisory(shared).await.unwrap_or(false);
 
-    json!(VolumeSpace {
-        is_advisory,
-        ..datasets::space(room, &datasets::list().unwrap_or_default(), 0)
-    })
-    .to_string()
-}
-
-/// `None` if the settings cannot be read.
-async fn is_advisory(shared: &AgentContext) -> Option<bool> {
-    let settings = shared.objects.cluster_settings().await.ok()?;
-
-    Some(settings.get(SETTING.0).is_none_or(|value| value.trim() != "true"))
+    json!(datasets::space(room, &datasets::list().unwrap_or_default(), 0)).to_string()
 }
 
 /// Returns whether the disk with the volumes is there. Without it, the node offers no room to new claims.
@@ -75,7 +59,6 @@ pub(super) async fn has_disk(shared: &AgentContext, node: &Node) -> io::Result<b
             annotations[SPACE] = json!(VolumeSpace {
                 bytes: 0,
                 has_volume_files: true,
-                is_advisory: false
             })
             .to_string()
             .into();
@@ -100,16 +83,7 @@ impl VolumeDiskReporter {
         let all = datasets::list()?;
         let mut changes = BTreeMap::<&str, Value>::new();
         let reported = annotation(SPACE).and_then(VolumeSpace::parse);
-
-        let is_advisory = self
-            .is_advisory(shared, reported.is_some_and(|space| space.is_advisory))
-            .await;
-
-        let space = VolumeSpace {
-            is_advisory,
-            ..datasets::space(gauge.read(), &all, loose)
-        };
-
+        let space = datasets::space(gauge.read(), &all, loose);
         let of_volume_files = all.iter().filter_map(|dataset| Some(dataset.image?.size)).sum();
 
         if reported.is_none_or(|reported| differs(reported, space, of_volume_files)) {
@@ -142,17 +116,6 @@ impl VolumeDiskReporter {
         } else {
             deleted::patch_node(shared, json!({ "annotations": changes })).await
         }
-    }
-
-    async fn is_advisory(&mut self, shared: &AgentContext, reported: bool) -> bool {
-        if self
-            .advisory
-            .is_none_or(|(_, read)| read.elapsed() >= SETTINGS_EVERY)
-        {
-            self.advisory = Some((is_advisory(shared).await.unwrap_or(reported), Instant::now()));
-        }
-
-        self.advisory.is_some_and(|(is_advisory, _)| is_advisory)
     }
 
     async fn deleted_bytes(&mut self) -> io::Result<u64> {
@@ -356,7 +319,6 @@ mod tests {
         let space = |gib: u64| VolumeSpace {
             bytes: gib << 30,
             has_volume_files: true,
-            is_advisory: false,
         };
 
         assert!(!differs(space(100), space(96), 0));
@@ -367,15 +329,6 @@ mod tests {
             space(100),
             VolumeSpace {
                 has_volume_files: false,
-                ..space(100)
-            },
-            0
-        ));
-
-        assert!(differs(
-            space(100),
-            VolumeSpace {
-                is_advisory: true,
                 ..space(100)
             },
             0

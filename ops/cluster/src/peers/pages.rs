@@ -183,7 +183,7 @@ impl AdminPages {
             AdminPage::Remove(member) => removed(store, member).await,
             AdminPage::TransferLeader => members::transfer(store).await,
             AdminPage::FeatureLevel => upgrade::page(store).await,
-            AdminPage::CommitUpgrade => upgrade::commit(store).await,
+            AdminPage::CommitUpgrade => upgrade::commit(store, &self.dir).await,
             AdminPage::TokenDraft => {
                 let join = std::fs::read_to_string(self.dir.join(server_token::FILE)).unwrap_or_default();
 

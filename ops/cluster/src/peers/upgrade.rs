@@ -2,14 +2,20 @@
 //!
 //! The level rises only on request, because a server that lacks the new level can no longer start, which rules out a
 //! rollback. A member that does not answer blocks the request in the same way as one that is too old, because its version is
-//! unknown.
+//! unknown. So does a node of another version, because the servers could no longer roll back to it.
 
+use std::path::Path;
+
+use api_objects::settings::unstored_earlier_defaults;
+use api_objects::tree::str_at;
 use command::failure::{Failure, FailureCode, FailureContext};
 use http::Method;
-use raft_store::{FEATURE_LEVEL_MAX, MemberLevel, RaiseLevelError, Store};
+use raft_store::{FEATURE_LEVEL_MAX, Feature, MemberLevel, RaiseLevelError, Store, View};
 use serde::{Deserialize, Serialize};
 
 use super::members::{ANSWER_MAX, MembersClient};
+use crate::keys::file::KeyFile;
+use crate::skew::VERSION;
 
 pub(super) const PATH: &str = "/kontiki/v1/feature-level";
 
@@ -111,8 +117,35 @@ pub(super) async fn page(store: &Store) -> (u16, String) {
     (200, serde_json::to_string(&levels).expect("texts and numbers"))
 }
 
-/// Raises the feature level, and answers with the levels after that.
-pub(super) async fn commit(store: &Store) -> (u16, String) {
+/// Raises the feature level, and answers with the levels after that. `dir` is the directory of this server.
+pub(super) async fn commit(store: &Store, dir: &Path) -> (u16, String) {
+    // The client asks again. The servers store them within a second.
+    if let Some(name) = unstored_default(store) {
+        return (
+            503,
+            format!("the cluster has not stored its value of the setting {name} yet\n"),
+        );
+    }
+
+    // A server that is too old is the more basic obstacle, and its node would be named too.
+    let are_upgraded = |levels: Vec<MemberLevel>| {
+        levels
+            .into_iter()
+            .all(|member| member.supported.is_ok_and(|level| level >= FEATURE_LEVEL_MAX))
+    };
+
+    if store.feature_level() < FEATURE_LEVEL_MAX && are_upgraded(store.member_levels().await) {
+        let view = store.view();
+        let dir = dir.to_owned();
+
+        // A KMS provider may take long.
+        match tasks::spawn_blocking(move || check_nodes(&view, &dir)).await {
+            Ok(Ok(())) => {}
+            Ok(Err(why)) => return (409, format!("{why}\n")),
+            Err(error) => return (503, format!("{error}\n")),
+        }
+    }
+
     match store.raise_feature_level().await {
         Ok(_) => page(store).await,
         Err(error @ (RaiseLevelError::Unsupported { .. } | RaiseLevelError::Unanswered { .. })) => {
@@ -125,6 +158,58 @@ pub(super) async fn commit(store: &Store) -> (u16, String) {
             | RaiseLevelError::Propose(_)),
         ) => (503, format!("{error}\n")),
     }
+}
+
+/// Why the nodes keep the upgrade from being committed.
+#[derive(Debug, thiserror::Error)]
+enum NodeObstacle {
+    #[error("cannot read the version of the node {0}")]
+    Unreadable(String),
+    #[error("these nodes do not run {VERSION} yet: {}", .0.join(", "))]
+    Behind(Vec<String>),
+}
+
+fn check_nodes(view: &View, dir: &Path) -> Result<(), NodeObstacle> {
+    let nodes = || view.list("nodes", None, None);
+    let are_encrypted = nodes().any(|entry| entry.object.sealing.is_some());
+    let keys = are_encrypted.then(|| KeyFile::read(dir).ok()).flatten();
+    let mut behind = Vec::new();
+
+    for entry in nodes() {
+        let name = entry.object.key.name.to_string();
+
+        let Ok(node) = apiserver::stored::decode(&entry.object, keys.as_ref().map(|keys| &keys.keyring))
+        else {
+            return Err(NodeObstacle::Unreadable(name));
+        };
+
+        if is_other_release(str_at(&node, "status.nodeInfo.kubeletVersion")) {
+            behind.push(name);
+        }
+    }
+
+    if behind.is_empty() {
+        Ok(())
+    } else {
+        Err(NodeObstacle::Behind(behind))
+    }
+}
+
+/// Upstream's kubelets are upgraded independently.
+fn is_other_release(version: &str) -> bool {
+    version.contains("+kontiki.") && version != VERSION
+}
+
+/// A setting whose value the commit would change, because the cluster has it only as the default of the earlier version.
+fn unstored_default(store: &Store) -> Option<&'static str> {
+    if store.has(Feature::UniformDefaults) {
+        return None;
+    }
+
+    let (settings, _) = apiserver::stored::own_config_map(&store.view(), apiserver::SETTINGS_NAME).unzip();
+    let unstored = unstored_earlier_defaults(&settings.unwrap_or_default()["data"]);
+
+    unstored.first().map(|(name, _)| *name)
 }
 
 impl MembersClient {
@@ -140,14 +225,14 @@ impl MembersClient {
     /// already.
     ///
     /// # Errors
-    /// A server does not support the level or does not answer, or there is no leader.
+    /// A server does not support the level or does not answer, a node runs another version, or there is no leader.
     pub async fn commit_upgrade(&self) -> Result<FeatureLevels, Failure> {
         self.with_quorum(FailureCode::Conflict).await?;
 
         self.ask_level(&Method::POST).await.map_err(|failure| {
             if failure.code() == FailureCode::Conflict as u8 {
                 return failure.fix(
-                    "upgrade and start that server, or remove it from the cluster; then repeat this command",
+                    "upgrade and start that host, or remove it from the cluster; then repeat this command",
                 );
             }
 
@@ -192,6 +277,38 @@ impl MembersClient {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_node_of_another_release_prevents_the_commit() {
+        let converter = apiserver::transfer::StorageConverter::new(std::sync::Arc::new(
+            access::seal::Keyring::generate(&mut access::seal::OsRandom),
+        ));
+
+        let checked = |versions: &[&str]| {
+            let mut entries = Vec::new();
+
+            for (version, number) in versions.iter().zip(1..) {
+                let node = json_tree::json!({
+                    "apiVersion": "v1", "kind": "Node", "metadata": {"name": format!("n{number}"), "uid": format!("u{number}")},
+                    "status": {"nodeInfo": {"kubeletVersion": version}},
+                });
+
+                let object = converter.object(&converter.adopt(node).unwrap()).unwrap();
+                let revision = raft_store::Revision(number);
+                entries.push(raft_store::Entry::new(object, revision, revision).into());
+            }
+
+            let state = raft_store::backup::FrozenState::of(raft_store::Revision(9), entries);
+            check_nodes(state.view(), Path::new("/nowhere")).map_err(|why| why.to_string())
+        };
+
+        assert_eq!(checked(&[VERSION, "v1.34.2"]), Ok(()));
+
+        assert_eq!(
+            checked(&[VERSION, "v1.36.1+kontiki.0.4.0"]),
+            Err(format!("these nodes do not run {VERSION} yet: n2"))
+        );
+    }
 
     #[test]
     fn the_table_shows_which_server_is_behind() {

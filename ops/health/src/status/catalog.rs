@@ -185,7 +185,6 @@ catalog! {
         VolumeBackupOverdue: Warning,
         VolumeBackupMissing: Warning,
         VolumeBackupOnSameHost: Info,
-        VolumeBackupOff: Info,
         VolumeSkippedByVelero: Info,
         VolumeOversized: Info,
         VolumeFull: Warning,

@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 
 use std::collections::BTreeMap;
 
+use api_objects::settings::{EARLIER_DEFAULTS, RemovedSetting};
 use command::failure::{Failure, FailureCode};
 use json_tree::{Value, json};
 use kontiki_cluster::config::cluster::{ClusterFlags, ClusterSettings, RequestedSettings};
@@ -236,13 +237,6 @@ pub(super) fn running(
             flag("service-account-extend-token-expiration"),
         ),
         ("feature-gates", gates(survey, findings)),
-        (
-            "memory-limit",
-            first(&[
-                own("memory-limit"),
-                apiserver::memory_limit_of_host().unwrap_or_default(),
-            ]),
-        ),
         ("service-account-issuer", first(&[issuer, usual])),
         ("service-account-jwks-uri", flag("service-account-jwks-uri")),
         (
@@ -256,7 +250,11 @@ pub(super) fn running(
         ),
     ];
 
-    let mut settings = survey.own_settings.clone();
+    // The pods of the source have upstream's tokens, and may depend on their lifetime and algorithm.
+    let mut settings =
+        BTreeMap::from(EARLIER_DEFAULTS.map(|(name, value)| (name.to_owned(), value.to_owned())));
+    settings.extend(survey.own_settings.clone());
+    settings.retain(|name, _| RemovedSetting::named(name).is_none());
 
     settings.extend(
         found
@@ -265,7 +263,20 @@ pub(super) fn running(
             .map(|(name, value)| (name.to_owned(), value)),
     );
 
-    settings.extend(given);
+    for (name, value) in given {
+        match RemovedSetting::named(&name) {
+            None => drop(settings.insert(name, value)),
+            Some(removed) if removed.value == value => {}
+            Some(removed) => {
+                return Err(Failure::new(
+                    FailureCode::Usage,
+                    format!("cannot use the setting {name}={value}"),
+                )
+                .why(removed.explanation())
+                .fix("omit it"));
+            }
+        }
+    }
 
     for (name, value) in &settings {
         apiserver::check_setting(name, value).map_err(|why| {

@@ -109,12 +109,11 @@ kubectl cordon agent-0 >/dev/null
 apply apps/v1 StatefulSet 'db, namespace: shop' "spec: {volumeClaimTemplates: [{metadata: {name: db}, $(claim 1Gi)}],
   $(workload db '{name: cache, emptyDir: {}}' '{name: cache, mountPath: /cache}' 'fsGroup: 3456')}"
 ready statefulset/db
-# An upgraded cluster has this setting, and its volumes have the type hostPath.
-"$KONTIKI" config set sized-volumes=false >/dev/null
+apply v1 PersistentVolumeClaim 'old-old-0, namespace: shop, labels: {app: old}' "$(claim 32Mi)"
+directory_volume shop old-old-0 server-0
 apply apps/v1 StatefulSet 'old, namespace: shop' "spec: {volumeClaimTemplates: [{metadata: {name: old}, $(claim 32Mi)}],
   $(workload old '')}"
 ready statefulset/old
-"$KONTIKI" config set sized-volumes=true >/dev/null
 kubectl uncordon agent-0 >/dev/null
 for volume in "${VOLUMES[@]}"; do
     shop exec "${volume%:*}" -- sh -ec 'cd $0; mkdir -m 700 private empty; head -c 3000000 /dev/urandom >private/table

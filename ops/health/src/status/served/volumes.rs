@@ -9,7 +9,7 @@ use api_objects::datasets::{self, Dataset, FULL, LOCK, MISSING_DISK, OPERATION, 
 use api_objects::directories::{self, HOSTNAME, USED, annotation};
 use api_objects::node_affinity::{NodeIdentity, NodeSelector};
 use api_objects::tree::{at, str_at};
-use api_objects::volume_backups::{self, INTERVAL, SETTING, VolumeBackupStatus};
+use api_objects::volume_backups::{self, SETTING, VolumeBackupStatus};
 use api_objects::volume_operations::OperationSummary;
 use controller_runtime::{ObjectKey, ResourceType};
 use jiff::{SignedDuration, Timestamp};
@@ -240,7 +240,6 @@ impl<'a> VolumeFacts<'a> {
         let mut overdue = Vec::new();
         let mut missing = Vec::new();
         let mut exposed = Vec::new();
-        let mut excluded = Vec::new();
 
         for volume in volumes.iter().filter(|volume| annotation(volume, USED).is_some()) {
             let Some(object) = self.claims.get(directories::claim_uid(volume)) else {
@@ -250,12 +249,6 @@ impl<'a> VolumeFacts<'a> {
             let setting = self.interval.as_deref().unwrap_or(SETTING.1);
 
             let Some(interval) = volume_backups::interval_of(object, setting) else {
-                let is_chosen = self.interval.is_some() || annotation(object, INTERVAL).is_some();
-
-                excluded.extend(
-                    (!is_chosen && !volume_backups::is_ephemeral(object)).then(|| item(volume, None)),
-                );
-
                 continue;
             };
 
@@ -323,12 +316,6 @@ impl<'a> VolumeFacts<'a> {
                 FindingName::VolumeBackupOnSameHost,
                 "the backups of these volumes are on the same host, and are no protection against its loss",
                 elsewhere,
-            ),
-            (
-                excluded,
-                FindingName::VolumeBackupOff,
-                "the backups do not contain the data of these volumes",
-                "kontiki config set volume-backup-interval=1h",
             ),
         ]
         .into_iter()
@@ -463,7 +450,7 @@ impl<'a> VolumeFacts<'a> {
             FindingName::VolumeSkippedByVelero,
             "backups of Velero lack the files of these claims, because their volumes have the type hostPath",
             skipped.map(|volume| item(volume, None)),
-            "kontiki config set sized-volumes=true, and for each: kontiki volume move -n NAMESPACE CLAIM --to NODE",
+            "convert each: kontiki volume move -n NAMESPACE CLAIM --to NODE",
         )
     }
 

@@ -217,7 +217,7 @@ fn backups_count_only_with_a_schedule() {
             &["Healthy", "no protection against its loss: shop/data"],
         ),
         (ready(), &["Degraded", "no backup yet"]),
-        (unset, &["Healthy", "volume-backup-interval=1h"]),
+        (unset, &["Degraded", "no backup yet"]),
         (
             VolumeFacts {
                 interval: Some("never".to_owned()),
