@@ -60,6 +60,9 @@ mod upgrade;
 mod volume;
 mod witness;
 
+/// The last words of the commands for operators that change nothing. All others count as changes.
+const READING_VERBS: [&str; 5] = ["list", "plan", "status", "verify", "wait"];
+
 /// A complete Kubernetes cluster in a single binary.
 #[derive(Debug, Parser)]
 #[command(name = "kontiki", version = kontiki_cluster::skew::VERSION, propagate_version = true, arg_required_else_help = true)]
@@ -204,10 +207,10 @@ impl Cli {
         let further = match matches.subcommand() {
             Some((name @ ("server" | "agent" | "witness"), command)) => configured(name, command)?,
             Some((
-                "backup" | "cert" | "check" | "export" | "import" | "member" | "recover" | "restore"
-                | "secrets" | "status" | "token" | "upgrade" | "volume",
+                name @ ("backup" | "cert" | "check" | "export" | "import" | "member" | "recover" | "restore"
+                | "secrets" | "status" | "token" | "upgrade" | "volume"),
                 command,
-            )) => data_dir(command)?,
+            )) => data_dir(name, command)?,
             _ => Vec::new(),
         };
 
@@ -288,9 +291,9 @@ fn configured(name: &str, given: &ArgMatches) -> Result<Vec<OsString>, Failure> 
 }
 
 /// The data directory of the server on this host, for a command that needs it and whose user has not named it.
-fn data_dir(mut command: &ArgMatches) -> Result<Vec<OsString>, Failure> {
-    while let Some((_, part)) = command.subcommand() {
-        command = part;
+fn data_dir<'a>(mut verb: &'a str, mut command: &'a ArgMatches) -> Result<Vec<OsString>, Failure> {
+    while let Some(part) = command.subcommand() {
+        (verb, command) = part;
     }
 
     let is_known = |id: &str| command.try_contains_id(id).is_ok_and(|is_known| is_known);
@@ -314,6 +317,10 @@ fn data_dir(mut command: &ArgMatches) -> Result<Vec<OsString>, Failure> {
         .then(|| OsString::from("--find-cluster"))
         .into_iter()
         .collect();
+
+    if !words.is_empty() && READING_VERBS.contains(&verb) {
+        words.push("--only-reads".into());
+    }
 
     let mut settings = match server_settings() {
         // A user who may not read the configuration may not read the data either, but may have a token or a kubeconfig.

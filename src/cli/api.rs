@@ -77,7 +77,7 @@ impl ApiFlags {
 
         if files.is_empty() {
             files.push(
-                ExistingCluster::usual()
+                ExistingCluster::usual()?
                     .map(|local| local.kubeconfig())
                     .ok_or_else(|| {
                         Failure::new(FailureCode::Usage, "cannot use the kubeconfig")

@@ -1,6 +1,7 @@
 //! Finds the cluster of a command for operators: the server on this host, a local cluster, or that of a kubeconfig.
 //!
-//! Flags decide. Without them the order is the same, so a kubeconfig never redirects a command that runs on a server.
+//! Flags decide. Without them the order is the same, so a kubeconfig never redirects a command that runs on a server. If the
+//! kubeconfig leads to another cluster, the command refuses to guess.
 
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
@@ -46,6 +47,9 @@ pub(super) struct ConnectionFlags {
     /// [`super::Cli::read`] sets it if the user has named neither a data directory nor a token.
     #[arg(long, hide = true)]
     find_cluster: bool,
+    /// It also sets this one, for a command that changes nothing.
+    #[arg(long, hide = true)]
+    only_reads: bool,
     #[arg(skip)]
     location: OnceLock<Box<ClusterLocation>>,
 }
@@ -207,10 +211,12 @@ impl ConnectionFlags {
         .err()
     }
 
-    /// Refuses to guess between the server on this host and another cluster that kubectl and `undelete` would use. A command
-    /// that replaces data calls this, so that a rehearsal on a copy does not hit the original.
+    /// Refuses to guess between the server on this host and another cluster that kubectl and `undelete` would use, so that a
+    /// rehearsal on a copy does not hit the original. A command that only reads minds the kubeconfig only if KUBECONFIG names it.
     pub(super) fn need_one_cluster(&self) -> Result<(), Failure> {
-        if !self.find_cluster || self.server.is_some() || !self.is_on_server()? {
+        let is_chosen = std::env::var_os("KUBECONFIG").is_some_and(|files| !files.is_empty());
+
+        if !self.find_cluster || self.server.is_some() || (self.only_reads && !is_chosen) {
             return Ok(());
         }
 
@@ -232,8 +238,8 @@ impl ConnectionFlags {
         }
 
         Err(
-            Failure::new(FailureCode::Usage, "cannot tell which cluster to change")
-                .why("this host is a server of one cluster, and the kubeconfig has the CA of another")
+            Failure::new(FailureCode::Usage, "cannot tell which cluster you mean")
+                .why("this host is a server of one cluster, and the kubeconfig does not have its CA")
                 .fix(format!(
                     "add {} for that of the kubeconfig, or {} for that of this host",
                     command_line!("--context {}", context),
@@ -337,14 +343,16 @@ impl ConnectionFlags {
         let has_server = || std::fs::read_dir(self.data_dir.join("server")).is_ok();
 
         if !self.api.is_given() && (!self.find_cluster || has_server()) {
+            self.need_one_cluster()?;
             return Ok(ClusterLocation::default());
         }
 
         if !self.api.is_given() && self.api.files()?.is_empty() {
-            return Ok(ExistingCluster::usual()
-                .filter(|_| self.server.is_none())
-                .map(of_local)
-                .unwrap_or_default());
+            if self.server.is_some() {
+                return Ok(ClusterLocation::default());
+            }
+
+            return Ok(ExistingCluster::usual()?.map(of_local).unwrap_or_default());
         }
 
         let server = self
@@ -364,7 +372,8 @@ impl ConnectionFlags {
     }
 }
 
-/// The name of the current context, and its CA in PEM. Unlike a client, this runs no plugin that could ask for a password.
+/// The name of the current context, and its CA in PEM, which is empty if it names none. Unlike a client, this runs no plugin that
+/// could ask for a password.
 fn current_authority(files: &[PathBuf]) -> Option<(String, Vec<u8>)> {
     let all: Vec<_> = files
         .iter()
@@ -389,12 +398,16 @@ fn current_authority(files: &[PathBuf]) -> Option<(String, Vec<u8>)> {
         .cluster
         .as_ref()?;
 
-    let authority = match &cluster.certificate_authority_data {
-        Some(data) => STANDARD.decode(data.trim()).ok()?,
-        None => std::fs::read(cluster.certificate_authority.as_ref()?).ok()?,
+    let authority = match (
+        &cluster.certificate_authority_data,
+        &cluster.certificate_authority,
+    ) {
+        (Some(data), _) => STANDARD.decode(data.trim()).ok(),
+        (None, Some(file)) => std::fs::read(file).ok(),
+        (None, None) => None,
     };
 
-    Some((name, authority))
+    Some((name, authority.unwrap_or_default()))
 }
 
 fn needs_files(remote: &KubeconfigClient) -> Failure {

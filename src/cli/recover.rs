@@ -10,9 +10,10 @@ use access::pki::{PeerCertificates, cluster_id};
 use clap::Args;
 use command::failure::{Failure, FailureCode, FailureContext};
 use command::output::answer;
+use command::process::run;
 use kontiki_cluster::keys::file::KeyFile;
 use kontiki_cluster::peers::FOUNDER;
-use kontiki_cluster::{data_dir, witness};
+use kontiki_cluster::{data_dir, remains, witness};
 use raft_store::peers::grpc::PEER_NAME;
 use raft_store::{LogPosition, MemberId, MemberInfo, StoppedMember};
 use values::command_line;
@@ -90,6 +91,7 @@ impl RecoverArgs {
             survivor.data.adopt(witness.data);
         }
 
+        survivor.need_lost_majority()?;
         tell(&consequences(&survivor))?;
 
         if self.witness.is_none() && survivor.data.members().iter().any(|member| member.is_witness) {
@@ -178,6 +180,7 @@ impl RecoverArgs {
         let keys = ExportedKeys::read(keys)?;
         keys.check(witness.data.view())?;
         self.check_newest(witness, &witness.described())?;
+        witness.need_lost_majority()?;
 
         tell(
             "\nThis makes a new cluster from the data of the witness. Writes that are not in its log are lost.\n\
@@ -300,6 +303,10 @@ impl MemberDirectory {
             id: MemberId(id),
             data,
         })
+    }
+
+    fn need_lost_majority(&self) -> Result<(), Failure> {
+        run(remains::need_lost_majority(self.id, &self.data.members()))
     }
 
     fn is_witness(&self) -> bool {

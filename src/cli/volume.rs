@@ -199,7 +199,6 @@ impl VolumeOperationFlags {
         (node, mut claims): (Option<String>, BTreeMap<String, Vec<String>>),
         progress: &ProgressReporter,
     ) -> Result<(), Failure> {
-        self.common.connection.need_one_cluster()?;
         let session = VolumeSession::begin(&self.common.connection, progress).await?;
         let mut left = Vec::new();
 

@@ -19,6 +19,7 @@
 //! | `node`, `annotation`, `node_report` | read and annotate Node objects, and report the problems of a host in them |
 //! | `host_watch`, `shared_address` | notice that the host has changed since the start, or has the address of a server |
 //! | `disk_space` | the limits for the space on a disk, and its trend |
+//! | `remains` | the servers and volumes that are left, for the commands that would split the cluster or delete data |
 //! | `manifests` | applies the files in the directory `manifests` of a server |
 //! | `rehearsal` | turns the state in a backup into that of a separate cluster, to rehearse a restore |
 
@@ -44,6 +45,7 @@ pub mod node_name;
 pub mod node_report;
 pub mod peers;
 pub mod rehearsal;
+pub mod remains;
 pub mod renewal;
 pub mod server_token;
 pub mod server_url;

@@ -174,11 +174,11 @@ pub fn has_joined(dir: &Path) -> bool {
     dir.join(join::AUTHORITY).exists()
 }
 
-/// Asks the cluster about the node that has joined with the certificates in `dir`.
+/// The name of the node that has joined with the certificates in `dir`, and an API client with its permissions.
 ///
 /// # Errors
-/// The node has not joined yet, or no server answers.
-pub async fn readiness(dir: &Path) -> Result<WorkerReadiness, Failure> {
+/// The node has not joined yet, or its certificate has expired.
+pub fn node_client(dir: &Path) -> Result<(String, kube::Client), Failure> {
     let joined = JoinedCluster::read(dir)?;
 
     let certificate = NodeCertificate::load(dir, NodeCertificateKind::Client, Timestamp::now())
@@ -186,9 +186,18 @@ pub async fn readiness(dir: &Path) -> Result<WorkerReadiness, Failure> {
 
     let name = certificate.issued.common_name().unwrap_or_default();
     let name = name.trim_start_matches(NODE_USER_PREFIX).to_owned();
-
     let servers = ServerPool::new(read_servers(dir), joined.tls(&certificate.issued)?);
-    let client = controller_runtime::Client::new(transport::client(&servers, "kontiki", None));
+
+    Ok((name, transport::client(&servers, "kontiki", None)))
+}
+
+/// Asks the cluster about the node that has joined with the certificates in `dir`.
+///
+/// # Errors
+/// The node has not joined yet, or no server answers.
+pub async fn readiness(dir: &Path) -> Result<WorkerReadiness, Failure> {
+    let (name, client) = node_client(dir)?;
+    let client = controller_runtime::Client::new(client);
 
     let found = client
         .get::<NodeObject>(&ResourceType::of::<NodeObject>(), NO_NAMESPACE, &name)

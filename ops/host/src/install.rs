@@ -5,6 +5,7 @@
 
 mod bundle;
 mod configuration;
+mod needed;
 pub mod proxy;
 mod removal;
 

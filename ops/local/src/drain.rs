@@ -11,6 +11,7 @@ use controller_runtime::{Client, DeleteOptions, ObjectMetadata, PatchKind, Resou
 use json_tree::json;
 use k8s::k8s_openapi::api::core::v1::{Node, Pod};
 use kontiki_cluster::administration::AdminAccess;
+use kontiki_cluster::remains;
 use tokio::time::Instant;
 use values::command_line;
 
@@ -123,6 +124,32 @@ async fn cordon(client: &Client, host: &HostLayout, is_closed: bool) -> Result<(
         )
         .await
         .map(drop)
+}
+
+/// Refuses a host that has the only data of a volume.
+///
+/// # Errors
+/// It has such data, or the API does not answer.
+pub fn need_no_volumes(host: &HostLayout) -> Result<(), Failure> {
+    let owners = run(async { remains::owners_on(&client(host.cluster())?, &host.name).await })?;
+
+    if owners.is_empty() {
+        return Ok(());
+    }
+
+    let command = command_line!(
+        "kontiki volume move --from-node {} --local {}",
+        host.name,
+        host.cluster().name
+    );
+
+    Err(
+        Failure::new(FailureCode::Conflict, format!("{} still has volumes", host.name))
+            .why(format!("it has the only data of {}", owners.join(", ")))
+            .fix(format!(
+                "delete their claims, or move them while it runs: {command}"
+            )),
+    )
 }
 
 /// Lets a node accept pods again.

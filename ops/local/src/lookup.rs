@@ -24,15 +24,35 @@ impl ExistingCluster {
     }
 
     /// The cluster of a command that names none: that with the default name, or the only one.
-    pub fn usual() -> Option<Self> {
-        let mut clusters = all().unwrap_or_default();
+    ///
+    /// # Errors
+    /// Another cluster runs too, such as a copy, and may be the one that is meant.
+    pub fn usual() -> Result<Option<Self>, Failure> {
+        let mut clusters: Vec<Self> = all().unwrap_or_default().into_iter().map(Self).collect();
         clusters.retain(|cluster| cluster.kubeconfig().exists());
-        let is_only = clusters.len() == 1;
 
-        clusters
+        if clusters.len() == 1 {
+            return Ok(clusters.pop());
+        }
+
+        let (mut usual, mut others): (Vec<_>, Vec<_>) = clusters
             .into_iter()
-            .find(|cluster| is_only || cluster.name == DEFAULT_NAME)
-            .map(Self)
+            .partition(|cluster| cluster.name() == DEFAULT_NAME);
+
+        others.retain(|cluster| cluster.running_server().is_some());
+
+        match (usual.pop(), others.first()) {
+            (Some(_), Some(other)) => Err(Failure::new(
+                FailureCode::Usage,
+                "cannot tell which cluster you mean",
+            )
+            .why(format!(
+                "this machine has the local clusters {DEFAULT_NAME} and {}",
+                other.name()
+            ))
+            .fix("add --local NAME")),
+            (usual, _) => Ok(usual),
+        }
     }
 
     /// The cluster that a kubeconfig leads to. Stopped clusters may have had the same port, but no two have one authority.

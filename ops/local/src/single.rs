@@ -296,7 +296,7 @@ pub fn add(name: &str, role: NewRole, timeout: u64, progress: &ProgressReporter)
 /// Removes a host from a cluster and deletes its files. The pods of a running host move to others first.
 ///
 /// # Errors
-/// It is the first server, or its cluster needs it for a quorum.
+/// It is the first server, it has volumes, or its cluster needs it for a quorum.
 pub fn remove(host: &HostArgs, progress: &ProgressReporter) -> Result<(), Failure> {
     let host = host.find()?;
     let cluster = host.cluster();
@@ -311,6 +311,10 @@ pub fn remove(host: &HostArgs, progress: &ProgressReporter) -> Result<(), Failur
             "to remove the whole cluster: {}",
             caller::command(&format!("local delete {}", cluster.name))
         )));
+    }
+
+    if host.has_node() {
+        drain::need_no_volumes(&host)?;
     }
 
     if host.has_node() && running(&host).is_some() {

@@ -18,6 +18,7 @@
 //! | `plan` | all decisions, as pure functions |
 //! | `environment`, `live` | what the decisions act on, and its implementation in a server |
 //! | `dispatcher`, `executor`, `transfer` | follow all records, execute one attempt, and send its volume commands to the nodes |
+//! | `hosts` | whether the host of a silent node is still up |
 //! | `restore`, `foreign_password` | execute `kontiki restore` in a running cluster, also with the backups of another one |
 //! | `triggers`, `restored` | create operations for clones, for nodes that are out of service, and for a restored cluster |
 
@@ -27,6 +28,7 @@ mod executor;
 #[cfg(test)]
 mod fixtures;
 mod foreign_password;
+mod hosts;
 mod live;
 #[cfg(test)]
 mod model;

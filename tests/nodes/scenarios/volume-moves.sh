@@ -142,6 +142,7 @@ kubectl delete --wait=false pvc/old >/dev/null
 # The volumes of a lost node start elsewhere. Its pod keeps writing, and when it returns, its copy is kept and not served.
 once '*log-db-0 is moved from server-0 to agent-0*' 0 volume move --from-node server-0
 runs_on db-0 agent-0
+PATIENCE=0 shows '*agent-0 still has volumes*default/data-db-0*' ends 7 cluster node remove agent-0
 inside db-0 'echo saved >/data/table'
 admin backup create -q "$FOLDER/backups" >/dev/null
 inside db-0 'echo unsaved >/data/table'
@@ -149,7 +150,11 @@ path=$(field "pv/$name" .spec.local.path)
 cluster kill agent-0
 # The controller writes the same after its grace period.
 kubectl patch node agent-0 --subresource status -p '{"status": {"conditions": [{"type": "Ready", "status": "Unknown"}]}}' >/dev/null
+once '*its host answers at *, so its pods may still write*' 7 volume recover --from-node agent-0
+cluster fault partition agent-0
+shows '*data-db-0*' ends 0 admin volume recover --from-node agent-0 --dry-run
 admin volume recover --from-node agent-0 >said
+cluster fault heal agent-0
 shows '*data-db-0 is restored on server-0 with its data of *ago); its data on agent-0 is kept*volume default/data-db-0 *backup *' cat said
 runs_on db-0 server-0
 shows 'saved' inside db-0 'cat /data/table'

@@ -51,7 +51,43 @@ async fn commands_find_their_cluster_and_give_advice_that_works() -> Result<()> 
     an_administrator_needs_no_file_of_a_server(&servers)?;
     the_claims_of_a_lost_node_are_named(&servers).await?;
     kubeconfigs_are_merged_and_run_plugins(&servers).await?;
+    no_command_guesses_between_two_clusters(&servers)?;
     advice_follows_the_quorum(&mut servers).await
+}
+
+/// The host is the server s1, and the kubeconfig leads elsewhere.
+fn no_command_guesses_between_two_clusters(servers: &Servers) -> Result<()> {
+    let other = json!({
+        "current-context": "trial", "contexts": [{"name": "trial", "context": {"cluster": "c", "user": "u"}}],
+        "clusters": [{"name": "c", "cluster": {"server": "https://127.0.0.1:1"}}],
+    });
+
+    std::fs::create_dir_all(servers.path(".kube"))?;
+    servers.write(".kube/config", &other.to_string())?;
+    servers.write("server.yaml", "data-dir: s1")?;
+
+    for (words, kubeconfigs, code) in [
+        ("secrets rotate-key", "", 2),
+        ("token replace", "", 2),
+        ("backup schedule --off", "", 2),
+        ("member remove s3", ".kube/config", 2),
+        ("member list", ".kube/config", 2),
+        ("member list", "", 0),
+        ("token create", "s2.kubeconfig", 0),
+    ] {
+        let mut command = servers.command(words, kubeconfigs)?;
+        let output = command
+            .env("KONTIKI_CONFIG", servers.path("server.yaml"))
+            .output()?;
+        let said = String::from_utf8_lossy(&output.stderr);
+
+        ensure!(
+            output.status.code() == Some(code) && said.contains("--context trial") == (code == 2),
+            "{words}: {said}"
+        );
+    }
+
+    Ok(std::fs::remove_file(servers.path(".kube/config"))?)
 }
 
 fn an_administrator_needs_no_file_of_a_server(servers: &Servers) -> Result<()> {
@@ -291,6 +327,9 @@ async fn user_with_all_paths(servers: &Servers) -> Result<String> {
 
 async fn advice_follows_the_quorum(servers: &mut Servers) -> Result<()> {
     servers.all[2].kill();
+    let said = servers.run("recover --yes --data-dir s3", 7)?;
+    ensure!(said.contains("has not lost its majority"), "{said}");
+
     let said = servers.run("status --kubeconfig s2.kubeconfig", 3)?;
 
     ensure!(

@@ -7,6 +7,7 @@ use anyhow::Result;
 use super::injection::{DropRule, FaultInjection, sent_by};
 use crate::cluster::AdminCommands as _;
 use crate::history::{EntryOutcome, HistoryFact, InjectionOutcome, VolumeSubcommand};
+use crate::testbed::host::TestbedHost;
 
 /// A recovery is refused until the node is NotReady, which takes up to a minute.
 const RECOVERY_MAX: Duration = Duration::from_secs(100);
@@ -59,6 +60,24 @@ pub fn lost(injection: &mut FaultInjection<'_>) -> Result<InjectionOutcome> {
         injection.hold();
     }
 
+    // The kernel of the test still answers for the host, which one without power would not.
+    let bed = injection.bed;
+    let others = bed.servers.iter().filter(|server| *server != host);
+    let rules: Vec<DropRule<'_>> = others.map(|server| (server, sent_by([host]))).collect();
+    let outcome = injection.dropping(&rules, |injection| recover(injection, host))?;
+
+    if !is_judged {
+        injection.hold();
+    } else if outcome == InjectionOutcome::Installed {
+        // The status would report the old copy until an administrator removes it.
+        kontiki.remove_volumes(host)?;
+    }
+
+    bed.start(&[host]).map(|()| outcome)
+}
+
+/// Repeats `kontiki volume recover` until it succeeds.
+fn recover(injection: &FaultInjection<'_>, host: &TestbedHost) -> Result<InjectionOutcome> {
     let bed = injection.bed;
     let history = injection.history;
 
@@ -95,18 +114,9 @@ pub fn lost(injection: &mut FaultInjection<'_>) -> Result<InjectionOutcome> {
 
     history.since(began, outcome, HistoryFact::Operated(VolumeSubcommand::Recover));
 
-    if !is_judged {
-        injection.hold();
-    } else if outcome == EntryOutcome::Ok {
-        // The status would report the old copy until an administrator removes it.
-        kontiki.remove_volumes(host)?;
+    if outcome == EntryOutcome::Ok {
+        Ok(InjectionOutcome::Installed)
+    } else {
+        Ok(InjectionOutcome::Indeterminate)
     }
-
-    bed.start(&[host]).map(|()| {
-        if outcome == EntryOutcome::Ok {
-            InjectionOutcome::Installed
-        } else {
-            InjectionOutcome::Indeterminate
-        }
-    })
 }

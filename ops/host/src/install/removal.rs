@@ -29,7 +29,7 @@ const OWN: [&str; 4] = ["server", "agent", "volumes", witness::FOLDER];
 /// Stops the service and removes its pods, network rules and files. Finding nothing is no failure.
 ///
 /// # Errors
-/// The user does not agree, or something cannot be removed.
+/// The cluster still needs the data, the user does not agree, or something cannot be removed.
 pub fn uninstall(
     settings: &HostSettings,
     keep_data: bool,
@@ -61,6 +61,11 @@ pub fn uninstall(
     data.retain(|path| path.exists());
     let has_only_witness = !data.is_empty() && data.iter().all(|path| path.ends_with(witness::FOLDER));
     let is_witness = ServiceRole::installed().map_or(has_only_witness, |role| role == ServiceRole::Witness);
+
+    if !keep_data {
+        let data_dir = folders.last().expect("it has the default");
+        run(super::needed::check(data_dir, settings))?;
+    }
 
     if !keep_data && !data.is_empty() && !yes {
         confirm(&data)?;

@@ -16,6 +16,7 @@ use tokio::time::{Instant, sleep, timeout};
 use volume_data::volume_commands::{VolumeCommand, VolumeCommandOutcome};
 
 use super::environment::OperationEnv;
+use super::hosts::HostProbes;
 use super::objects::{ConditionalWrite, ObjectLookup};
 use super::plan::attempt::{self, AbortReason};
 use super::plan::{admission, cleanup, offers};
@@ -65,6 +66,7 @@ struct Dispatcher {
     tasks: JoinSet<(String, DispatchedTask, Result<(), Failure>)>,
     running: BTreeSet<(DispatchedTask, String)>,
     known: BTreeMap<String, TrackedOperation>,
+    hosts: HostProbes,
 }
 
 /// What this server remembers about a record.
@@ -84,6 +86,7 @@ pub(super) async fn run(environment: Arc<dyn OperationEnv>, changed: &Notify) {
         tasks: JoinSet::new(),
         running: BTreeSet::new(),
         known: BTreeMap::new(),
+        hosts: HostProbes::default(),
     };
 
     loop {
@@ -284,7 +287,8 @@ impl Dispatcher {
             let unchanged = known.since.elapsed();
             let is_enabled = environment.is_enabled();
             let filters = environment.filters();
-            let inputs = admission::AdmissionInputs { now, own, servers: &servers, is_enabled, operations: all, dataset_id, unchanged, filters };
+            let host_answers = &|address| self.hosts.answers(address);
+            let inputs = admission::AdmissionInputs { host_answers, now, own, servers: &servers, is_enabled, operations: all, dataset_id, unchanged, filters };
             let record = admission::next(objects, operation, &inputs)?;
             tracing::info!(id = operation.id, kind = ?record.kind(), phase = ?record.phase, note = record.message, "operation on volumes");
             Some(operation.write(record, now))

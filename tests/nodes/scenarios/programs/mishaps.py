@@ -33,6 +33,7 @@ from operators import (
     Operator,
     attempt,
     kill_the_node,
+    restart_the_node,
     run,
     same,
 )
@@ -310,7 +311,7 @@ def lose_a_node(each) -> None:
     kill_the_node()
     ended = attempt(KONTIKI, 'volume', 'recover', '--from-node', LOST, '-o', 'json')
     each(UnluckyOperator.recover, ended, began)
-    run(KONTIKI, 'local', 'restart', LOST, '--name', CLUSTER)
+    restart_the_node()
     each(UnluckyOperator.undo_recovery)
 
 

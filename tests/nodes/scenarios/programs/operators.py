@@ -328,16 +328,23 @@ def end_round(number):
 
 def kill_the_node():
     run(KONTIKI, 'local', 'kill', LOST, '--name', CLUSTER)
+    # A recovery is refused while the host answers.
+    run(KONTIKI, 'local', 'fault', 'partition', LOST, '--name', CLUSTER)
     # The controller writes the same after its grace period.
     unknown = {'status': {'conditions': [{'type': 'Ready', 'status': 'Unknown'}]}}
     run('kubectl', 'patch', 'node', LOST, '--subresource', 'status', '-p', json.dumps(unknown))
+
+
+def restart_the_node():
+    run(KONTIKI, 'local', 'fault', 'heal', LOST, '--name', CLUSTER)
+    run(KONTIKI, 'local', 'restart', LOST, '--name', CLUSTER)
 
 
 def lose_a_node(each):
     kill_the_node()
     said = run(KONTIKI, 'volume', 'recover', '--from-node', LOST, codes=(0, INCOMPLETE))
     each(Operator.recover, said)
-    run(KONTIKI, 'local', 'restart', LOST, '--name', CLUSTER)
+    restart_the_node()
     each(Operator.undo_recovery, said)
 
 

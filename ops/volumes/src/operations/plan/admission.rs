@@ -6,20 +6,21 @@
 mod placement;
 mod sources;
 
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use api_objects::datasets::{self, FILE_SYSTEM, LOCK};
 use api_objects::directories::{self, PROVISIONER, annotation};
 use api_objects::ids::{ClaimUid, VolumeName};
 use api_objects::provisioning;
-use api_objects::tree::str_at;
+use api_objects::tree::{list_at, str_at};
 use command::failure::{Failure, FailureCode};
 use jiff::Timestamp;
 use json_tree::Value;
 use values::command_line;
 use volume_data::volume_commands::CommandProgress;
 
-use super::nodes::{NodeLookup, OUT_OF_SERVICE};
+use super::nodes::{CandidateNode, NodeLookup, OUT_OF_SERVICE, is_out_of_service};
 use super::{pods, volumes};
 use crate::context::{MemberServer, SchedulerFilters};
 use crate::operations::objects::{self, CLAIMS, ObjectLookup, VOLUMES};
@@ -35,6 +36,8 @@ const RUNNING_MAX: usize = 2;
 const STOPPING_MOVES_MAX: usize = 16;
 /// The volumes that a node receives at a time. Those of a move must all be received together.
 const MOVED_MAX: usize = 16;
+/// The port of node agents, which the firewall of a node lets the servers reach.
+const AGENT_PORT: u16 = 10_250;
 
 /// What a decision depends on, besides the objects.
 pub(crate) struct AdmissionInputs<'a> {
@@ -49,6 +52,8 @@ pub(crate) struct AdmissionInputs<'a> {
     /// For how long the record has not changed.
     pub(crate) unchanged: Duration,
     pub(crate) filters: &'a SchedulerFilters<'a>,
+    /// Whether a host answers at an address; `None` while that is not known yet.
+    pub(crate) host_answers: &'a dyn Fn(SocketAddr) -> Option<bool>,
 }
 
 /// Why no attempt begins.
@@ -453,6 +458,44 @@ impl OperationAdmission<'_> {
         }
     }
 
+    /// Containers outlast their agent, so a silent node is not lost while its host answers, unless an administrator says so.
+    fn need_host_down(&self, name: &str, node: &CandidateNode) -> Result<(), NotAdmitted> {
+        if is_out_of_service(&node.object) {
+            return Ok(());
+        }
+
+        // The host that has replaced a lost one may have its address.
+        let of_others: Vec<IpAddr> = self
+            .nodes
+            .all()
+            .iter()
+            .filter(|other| other.is_ready)
+            .flat_map(|other| addresses(&other.object))
+            .collect();
+
+        let answers: Vec<_> = addresses(&node.object)
+            .filter(|address| !of_others.contains(address))
+            .map(|address| (address, (self.inputs.host_answers)((address, AGENT_PORT).into())))
+            .collect();
+
+        if let Some((address, _)) = answers.iter().find(|(_, answer)| *answer == Some(true)) {
+            let command = command_line!("kubectl taint node {} {}:NoExecute", name, OUT_OF_SERVICE);
+
+            return Err(conflict(format!("the node {name} is not lost"))
+                .why(format!("its host answers at {address}, so its pods may still write"))
+                .fix(format!(
+                    "start its service again, or turn the host off; if none of its containers runs, say so with: {command}"
+                ))
+                .into());
+        }
+
+        if answers.iter().any(|(_, answer)| answer.is_none()) {
+            return Err(NotAdmitted::Wait(String::new()));
+        }
+
+        Ok(())
+    }
+
     /// Whether the operation goes on without the node that has the data.
     fn is_lost(&self, claim: &ClaimEntry) -> Result<bool, NotAdmitted> {
         let original = if let DataOrigin::Clone { original } = &claim.origin {
@@ -503,7 +546,11 @@ impl OperationAdmission<'_> {
             (None, _, Some(cluster)) if self.inputs.now < cluster.wait_until => Err(NotAdmitted::Wait(
                 format!("waiting for the node {name} until {:.0}", cluster.wait_until),
             )),
-            (None, OperationKind::Recover, _) | (None, _, Some(_)) => Ok(true),
+            (None, _, Some(_)) => Ok(true),
+            (None, OperationKind::Recover, _) => {
+                node.iter().try_for_each(|node| self.need_host_down(name, node))?;
+                Ok(true)
+            }
             (None, OperationKind::Restore, _) if node.is_none() => Ok(true),
             (None, ..) => Err(Failure::new(
                 FailureCode::Unavailable,
@@ -575,4 +622,11 @@ fn check_lasting(claim: &Value, label: &str) -> Result<(), Failure> {
 
 fn not_built_in(label: &str) -> Failure {
     conflict(format!("the claim {label} has no built-in volume")).fix("use the tools of its storage driver")
+}
+
+fn addresses(node: &Value) -> impl Iterator<Item = IpAddr> {
+    list_at(node, "status.addresses")
+        .iter()
+        .filter(|address| address["type"] == "InternalIP")
+        .filter_map(|address| str_at(address, "address").parse().ok())
 }

@@ -124,6 +124,7 @@ fn admit(
         dataset_id: "c",
         unchanged,
         filters,
+        host_answers: &|address| Some(address.ip().to_string() == "192.0.2.1"),
     };
 
     admission::next(objects, &operation("x", request.clone()), &inputs)
@@ -776,6 +777,32 @@ fn a_tenant_clones_only_its_own_claims_and_one_at_a_time() {
     ] {
         assert!(found.starts_with(expected), "{found}");
     }
+}
+
+#[test]
+fn a_node_whose_host_answers_is_not_lost() {
+    let recover = &json!({"kind": "recover", "lost": "m"});
+
+    let at = |status: &str, address: &str| {
+        let mut node = ready(status);
+        node["status"]["addresses"] = json!([{"type": "InternalIP", "address": address}]);
+        node
+    };
+
+    let answering = at("Unknown", "192.0.2.1");
+    let mut tainted = answering.clone();
+    tainted["spec"] = json!({"taints": [{"key": OUT_OF_SERVICE}]});
+
+    check(recover, json!({"nodes/m": answering}), "the node m is not lost");
+    check(
+        recover,
+        json!({"nodes/m": at("Unknown", "192.0.2.2")}),
+        "Copying a to n",
+    );
+    check(recover, json!({"nodes/m": tainted}), "Copying a to n");
+
+    let replaced = json!({"nodes/m": answering, "nodes/n": at("True", "192.0.2.1")});
+    check(recover, replaced, "Copying a to n");
 }
 
 #[test]
