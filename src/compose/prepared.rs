@@ -101,6 +101,10 @@ impl PreparedServer {
             .bootstrap_objects
             .extend(config.features.iter().flat_map(super::network::objects));
 
+        api_config
+            .bootstrap_objects
+            .extend(config.features.is_some().then(empty_settings));
+
         config
             .test
             .as_mut()
@@ -309,6 +313,13 @@ async fn check_node_name(
             Ok(())
         }
     }
+}
+
+/// The ConfigMap with the settings exists from the start, so that `kubectl edit` finds it.
+fn empty_settings() -> json_tree::Value {
+    let metadata = json_tree::json!({"namespace": "kube-system", "name": apiserver::SETTINGS_NAME});
+
+    json_tree::json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata})
 }
 
 /// The objects that let worker nodes join. A server without a node and other servers is for tests, and has none.

@@ -161,7 +161,20 @@ async fn compare_all(server: &ServerProcess, recorded: &BTreeMap<Kind, Objects>)
         compare(objects, &served).with_context(|| format!("{} {}", kind.0, kind.1))?;
     }
 
+    keeps_its_tokens(&mut api).await?;
     Ok(recorded.values().map(BTreeMap::len).sum())
+}
+
+/// The pods of an earlier version have its defaults for tokens, which become ordinary settings.
+async fn keeps_its_tokens(api: &mut ApiConnection) -> Result<()> {
+    let path = "/api/v1/namespaces/kube-system/configmaps/kontiki-settings";
+    let expected = serde_json::json!({"ecdsa-tokens": "false", "extend-token-expiration": "true"});
+    let are_stored = async || Ok(get(api, path).await?["data"] == expected);
+
+    Wait::MINUTE
+        .every_ms(50)
+        .until("the earlier defaults are stored", are_stored)
+        .await
 }
 
 /// Reads the recorded objects of every kind.
