@@ -96,6 +96,7 @@ const EDGES: [(&str, &[&str]); 47] = [
         "apiserver",
         &[
             "dialer",
+            "durable",
             "json-tree",
             "api-objects",
             "cel-k8s",
@@ -271,6 +272,7 @@ const EDGES: [(&str, &[&str]); 47] = [
         "ops/host",
         &[
             "access",
+            "api-objects",
             "apiserver",
             "command",
             "controller-runtime",
