@@ -16,8 +16,7 @@ use jiff::{SignedDuration, Timestamp};
 use kontiki_backup::files::is_url;
 use kontiki_backup::folder::failed;
 use kontiki_backup::schedule::BackupSchedule;
-use kontiki_backup::tree::{BackupFile, BackupFolder, UNFINISHED, file_system};
-use rustix::fs::StatFs;
+use kontiki_backup::tree::{BackupFile, BackupFolder, UNFINISHED};
 use volume_data::cache::CachedStorage;
 use volume_data::jobs::RepositoryTask;
 use volume_data::server;
@@ -39,18 +38,6 @@ pub(super) const DAMAGED: &str = "damaged";
 pub(super) const NAMESPACE: &str = "namespace";
 /// A file that is unfinished after this time belongs to a process that was killed.
 const WRITE_MAX: SignedDuration = SignedDuration::from_hours(1);
-
-/// The types of NFS, SMB, CIFS, SMB2, CephFS, 9P, Lustre and AFS in `statfs`. FUSE may be a local disk.
-const NETWORK_FILE_SYSTEMS: [u32; 8] = [
-    0x6969,
-    0x517b,
-    0xff53_4d42,
-    0xfe53_4d42,
-    0x00c3_6400,
-    0x0102_1997,
-    0x0bd0_0bd0,
-    0x6b41_4653,
-];
 
 /// The directory or URL of backups.
 #[derive(Clone, Debug)]
@@ -114,10 +101,7 @@ impl VolumeBackupDestination {
 
     /// Whether its files are lost together with this host. In doubt, they are.
     pub async fn is_on_this_host(&self) -> bool {
-        let is_remote = |tree: &BackupFolder| {
-            let is_network = |found: StatFs| NETWORK_FILE_SYSTEMS.contains(&(found.f_type as u32));
-            Ok(file_system(&tree.0)?.is_none_or(is_network))
-        };
+        let is_remote = |tree: &BackupFolder| Ok(kontiki_backup::destination::is_remote(&tree.0));
 
         !blocking(&BackupFolder(self.0.clone()), is_remote)
             .await
