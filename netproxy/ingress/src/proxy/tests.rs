@@ -7,6 +7,7 @@ mod connections;
 mod gateways;
 mod generated;
 mod limits;
+mod listeners;
 mod neighbours;
 mod nginx;
 mod traffic;
