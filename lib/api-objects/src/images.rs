@@ -35,6 +35,8 @@ pub const REPLICAS: usize = 2;
 pub const BLOBS_MAX: usize = 512;
 /// Number of undeletes of a namespace that a restore can go back with its images.
 const FORMER_UIDS_MAX: usize = 16;
+/// Number of earlier images that a name can go back to without a backup.
+const REPLACED_MAX: usize = 16;
 
 /// A manifest, a configuration or a layer.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -111,12 +113,12 @@ pub struct PushedImageRecord {
     /// The directory or URL of backups that have all its blobs. If no node has the image, a server takes it from there.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<PathBuf>,
-    /// What the name meant before the last restores, the latest first. The nodes keep these for an undo.
+    /// What the name meant before the last pushes and restores, the latest first. The nodes keep these for a way back.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub replaced: Vec<ReplacedImage>,
 }
 
-/// An image whose name a restore has given to an earlier one.
+/// An image whose name a push or a restore has given to another one.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplacedImage {
     /// The digest of its manifest or index.
@@ -125,6 +127,9 @@ pub struct ReplacedImage {
     pub nodes: Vec<String>,
     /// When it was replaced.
     pub since: Timestamp,
+    /// The size of all its blobs. Earlier versions do not record it.
+    #[serde(default)]
+    pub size: u64,
 }
 
 /// An image that other nodes have, as a server describes it to a node.
@@ -184,6 +189,37 @@ impl PushedImageRecord {
         [(self.image.digest.as_str(), self.image.nodes.as_slice())]
             .into_iter()
             .chain(replaced)
+    }
+
+    /// Takes the place of `earlier` at this time. The nodes then keep the image of that too, and those that it has replaced.
+    pub fn replace(&mut self, earlier: &Self, time: Timestamp) {
+        let newest = ReplacedImage {
+            digest: earlier.image.digest.clone(),
+            nodes: earlier.image.nodes.clone(),
+            since: time,
+            size: earlier.image.size,
+        };
+
+        self.replaced = [newest]
+            .into_iter()
+            .chain(earlier.replaced.iter().cloned())
+            .filter(|one| one.digest != self.image.digest)
+            .take(REPLACED_MAX)
+            .collect();
+    }
+
+    /// Gives up the oldest replaced images until the others have at most this size. The newest one always stays.
+    pub fn limit_replaced(&mut self, bytes_max: u64) {
+        while self.replaced.len() > 1 && self.replaced_bytes() > bytes_max {
+            self.replaced.pop();
+        }
+    }
+
+    /// The size of the replaced images. A layer that several have counts for each.
+    pub fn replaced_bytes(&self) -> u64 {
+        self.replaced
+            .iter()
+            .fold(0, |sum, one| sum.saturating_add(one.size))
     }
 
     /// Whether the namespace with this uid gets the image.
@@ -283,4 +319,41 @@ pub fn is_digest(text: &str) -> bool {
 /// Reads a value of [`SIZE`].
 pub fn size(value: &str) -> Option<u64> {
     values::quantity::whole(value.trim()).and_then(|bytes| u64::try_from(bytes).ok())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The digests that the nodes keep after these pushes of one name. Each image has 10 bytes.
+    fn kept_after(digests: &str, room: u64) -> String {
+        let mut last = None::<PushedImageRecord>;
+
+        for digest in digests.split(' ') {
+            let mut record = PushedImageRecord::default();
+            digest.clone_into(&mut record.image.digest);
+            record.image.size = 10;
+
+            if let Some(earlier) = &last {
+                record.replace(earlier, Timestamp::UNIX_EPOCH);
+                record.limit_replaced(room);
+            }
+
+            last = Some(record);
+        }
+
+        let last = last.unwrap();
+        last.kept()
+            .map(|(digest, _)| digest)
+            .collect::<Vec<_>>()
+            .join(" ")
+    }
+
+    #[test]
+    fn a_name_keeps_its_earlier_images_as_far_as_they_have_room() {
+        assert_eq!(kept_after("a b c", 100), "c b a");
+        assert_eq!(kept_after("a b a a", 100), "a b");
+        assert_eq!(kept_after("a b c d", 20), "d c b");
+        assert_eq!(kept_after("a b c", 0), "c b");
+    }
 }

@@ -2,13 +2,10 @@
 
 use std::path::PathBuf;
 
-use api_objects::images::{PushedImageRecord, ReplacedImage};
+use api_objects::images::PushedImageRecord;
 use jiff::Timestamp;
 
 use crate::{RestoreCommand, RestoreRequest, RestoreScope};
-
-/// Restores in a row that can be undone without a backup. Each keeps one image on its nodes, beyond the limit of the namespace.
-const REPLACED_MAX: usize = 4;
 
 /// What exists of an image that was pushed at the moment.
 #[derive(Clone, Debug)]
@@ -161,19 +158,8 @@ impl ImageChoice {
     pub fn record_at(&self, time: Timestamp) -> Option<PushedImageRecord> {
         let mut record = self.record.clone()?;
 
-        if let Some(PushedImageRecord { image, replaced, .. }) = &self.replaces {
-            let newest = ReplacedImage {
-                digest: image.digest.clone(),
-                nodes: image.nodes.clone(),
-                since: time,
-            };
-
-            let earlier = replaced
-                .iter()
-                .filter(|one| one.digest != record.image.digest)
-                .cloned();
-
-            record.replaced = [newest].into_iter().chain(earlier).take(REPLACED_MAX).collect();
+        if let Some(replaced) = &self.replaces {
+            record.replace(replaced, time);
         }
 
         Some(record)

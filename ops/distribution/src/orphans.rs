@@ -3,11 +3,12 @@
 //!
 //! The record stays longer than the blobs. Without it, the pods of a namespace that returns would look for the name in a public
 //! registry, where anyone may have published it.
+//!
+//! The date may jump or be wrong from the start. So each age is the time for which the leader has seen a record unchanged.
 
 use std::time::Duration;
 
 use api_objects::images::PushedImageRecord;
-use jiff::Timestamp;
 
 /// Number of records of deleted namespaces. They do not count against the limit of pushed images, and the oldest go first.
 pub(crate) const ORPHANS_MAX: usize = 500;
@@ -23,96 +24,77 @@ pub(crate) enum OrphanAction {
     Unmark,
     /// The nodes may remove its blobs.
     Release,
+    /// The nodes may remove the images that its name had before.
+    ReleaseReplaced,
     Delete,
 }
 
-/// The time for which nodes keep blobs, given that of the setting and the time for which this leader has seen the record
-/// unchanged. The date may jump or be wrong from the start, so nothing expires by the date alone.
-pub(crate) fn trusted(blob_age: Duration, watched: Duration) -> Duration {
-    if watched >= blob_age {
-        blob_age
-    } else {
-        Duration::MAX
-    }
-}
-
-/// Lets the nodes remove the images that a restore has replaced long enough ago. Returns whether there were any.
-pub(crate) fn release_replaced(record: &mut PushedImageRecord, blob_age: Duration, now: Timestamp) -> bool {
-    let is_old = |since| Duration::try_from(now.duration_since(since)).is_ok_and(|age| age >= blob_age);
-    record.replaced.extract_if(.., |one| is_old(one.since)).count() > 0
-}
-
-/// `blob_age` is the time for which the nodes keep the blobs.
+/// `blob_age` is the time for which the nodes keep the blobs, and `watched` that for which this leader has seen the record.
 pub(crate) fn fate(
     record: &PushedImageRecord,
     is_orphan: bool,
     blob_age: Duration,
-    now: Timestamp,
+    watched: Duration,
 ) -> Option<OrphanAction> {
-    let Some(since) = record.orphaned else {
-        return is_orphan.then_some(OrphanAction::Mark);
-    };
+    let is_marked = record.orphaned.is_some();
+    let has_expired = watched >= blob_age;
 
-    let age = Duration::try_from(now.duration_since(since)).unwrap_or_default();
-
-    match record.image.nodes.is_empty() {
-        _ if !is_orphan => Some(OrphanAction::Unmark),
-        false => (age >= blob_age).then_some(OrphanAction::Release),
-        true => (age >= RECORD_AGE && blob_age < Duration::MAX).then_some(OrphanAction::Delete),
+    match (is_orphan, is_marked) {
+        (true, false) => Some(OrphanAction::Mark),
+        (false, true) => Some(OrphanAction::Unmark),
+        (false, false) => {
+            (has_expired && !record.replaced.is_empty()).then_some(OrphanAction::ReleaseReplaced)
+        }
+        (true, true) if record.image.nodes.is_empty() => {
+            (has_expired && watched >= RECORD_AGE).then_some(OrphanAction::Delete)
+        }
+        (true, true) => has_expired.then_some(OrphanAction::Release),
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use jiff::Timestamp;
+
     use super::*;
 
+    const DAY: Duration = Duration::from_hours(24);
+
     #[test]
-    fn a_leader_does_not_trust_its_date() {
-        let [minute, hour, day] = [1, 60, 1440].map(Duration::from_mins);
-
-        assert_eq!(
-            [trusted(day, hour), trusted(day, day), trusted(minute, minute)],
-            [Duration::MAX, day, minute]
-        );
-
-        let mut record = PushedImageRecord {
+    fn replaced_images_stay_for_their_time_whatever_their_date_is() {
+        let record = PushedImageRecord {
             replaced: vec![Default::default()],
             ..PushedImageRecord::default()
         };
 
-        let next_day = Timestamp::UNIX_EPOCH + day;
-
-        assert!(
-            !release_replaced(&mut record, Duration::MAX, next_day)
-                && release_replaced(&mut record, day, next_day)
+        assert_eq!(
+            [DAY / 2, DAY].map(|watched| fate(&record, false, DAY, watched)),
+            [None, Some(OrphanAction::ReleaseReplaced)]
         );
     }
 
     #[test]
     fn the_blobs_stay_for_their_time_and_the_name_for_longer() {
-        let hour = |hour: i64| Timestamp::constant(hour * 3600, 0);
-
-        for (is_orphan, marked, nodes, now, expected) in [
-            (false, None, 2, 9999, None),
-            (true, None, 2, 9999, Some(OrphanAction::Mark)),
-            (true, Some(1), 2, 0, None),
-            (true, Some(1), 2, 24, None),
-            (true, Some(1), 2, 25, Some(OrphanAction::Release)),
-            (true, Some(1), 0, 672, None),
-            (true, Some(1), 0, 673, Some(OrphanAction::Delete)),
-            (false, Some(1), 2, 9999, Some(OrphanAction::Unmark)),
+        for (is_orphan, is_marked, nodes, hours, expected) in [
+            (false, false, 2, 9999, None),
+            (true, false, 2, 9999, Some(OrphanAction::Mark)),
+            (true, true, 2, 23, None),
+            (true, true, 2, 24, Some(OrphanAction::Release)),
+            (true, true, 0, 671, None),
+            (true, true, 0, 672, Some(OrphanAction::Delete)),
+            (false, true, 2, 9999, Some(OrphanAction::Unmark)),
         ] {
             let mut record = PushedImageRecord {
-                orphaned: marked.map(hour),
+                orphaned: is_marked.then_some(Timestamp::UNIX_EPOCH),
                 ..PushedImageRecord::default()
             };
 
             record.image.nodes = vec![String::new(); nodes];
 
             assert_eq!(
-                fate(&record, is_orphan, Duration::from_hours(24), hour(now)),
+                fate(&record, is_orphan, DAY, Duration::from_hours(hours)),
                 expected,
-                "{marked:?} {nodes} {now}"
+                "{is_marked} {nodes} {hours}"
             );
         }
     }

@@ -227,7 +227,8 @@ impl<'a> AuthorizedPush<'a> {
             if let Some(old) = old.as_ref().filter(|old| old.record.belongs_to(&self.scope.uid)) {
                 record.namespace_uid.clone_from(&old.record.namespace_uid);
                 record.former_uids.clone_from(&old.record.former_uids);
-                record.replaced.clone_from(&old.record.replaced);
+                record.replace(&old.record, record.image.pushed);
+                record.limit_replaced(self.room_for_replaced(&state, &key));
             }
 
             // The same image keeps its replicas.
@@ -256,6 +257,17 @@ impl<'a> AuthorizedPush<'a> {
                 written => return written,
             }
         }
+    }
+
+    /// The replaced images of a namespace may take as much room as its present ones. This is what the other names leave of it.
+    fn room_for_replaced(&self, state: &RevisionObjects, key: &str) -> u64 {
+        self.scope
+            .images(state)
+            .iter()
+            .filter(|other| other.key != key)
+            .fold(state.bytes_max(), |room, other| {
+                room.saturating_sub(other.record.replaced_bytes())
+            })
     }
 
     /// Makes the second replica. If that fails, the push has still succeeded, and the leader tries again.

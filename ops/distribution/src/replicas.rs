@@ -212,26 +212,22 @@ async fn reconcile(cluster: &ClusterAccess, key: String, is_surplus: bool, watch
 
         let is_orphan = stored.is_orphan(&state);
 
-        let is_in_the_way = is_orphan
-            && stored
-                .record
-                .image
-                .nodes
-                .iter()
-                .any(|node| state.lacks_space(node));
+        // Pods need the present image of a namespace that exists, so only the others give way.
+        let mut spare = stored.record.kept().skip(usize::from(!is_orphan));
+        let is_in_the_way = spare.any(|(_, nodes)| nodes.iter().any(|node| state.lacks_space(node)));
+        drop(spare);
 
         let blob_age = if is_in_the_way {
             Duration::ZERO
         } else {
-            orphans::trusted(state.blob_age(), watched)
+            state.blob_age()
         };
-
         drop(state);
 
         let action = if is_orphan && is_surplus {
             Some(OrphanAction::Delete)
         } else {
-            orphans::fate(&stored.record, is_orphan, blob_age, Timestamp::now())
+            orphans::fate(&stored.record, is_orphan, blob_age, watched)
         };
 
         match action {
@@ -242,7 +238,7 @@ async fn reconcile(cluster: &ClusterAccess, key: String, is_surplus: bool, watch
                 stored.record.replaced.clear();
             }
             Some(OrphanAction::Delete) => return stored.delete(cluster).await,
-            None if orphans::release_replaced(&mut stored.record, blob_age, Timestamp::now()) => {}
+            Some(OrphanAction::ReleaseReplaced) => stored.record.replaced.clear(),
             None if is_orphan => return Ok(()),
             None => return repair(cluster, stored).await.map(drop),
         }
@@ -330,7 +326,7 @@ impl ReplicaSurvey {
 
             let is_older = |age| !busy.contains(&stored.key) && now.duration_since(checked) >= age;
             let is_orphan = stored.is_orphan(state);
-            let fate = orphans::fate(&stored.record, is_orphan, *blob_age, Timestamp::now());
+            let fate = orphans::fate(&stored.record, is_orphan, *blob_age, now.duration_since(seen));
             orphaned.extend(stored.record.orphaned.map(|since| (since, stored.key.clone())));
 
             if (fate.is_some() || (!is_orphan && (1..wanted).contains(&ready))) && is_older(RETRY_AFTER) {

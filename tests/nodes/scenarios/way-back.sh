@@ -54,7 +54,7 @@ once '*+ configmaps/later*which the node has kept*undo: *' "${undo[@]}"
 has_data 'unsaved stopped'
 once '*shop/data keeps its data*' "${undo[@]}"
 
-# A tag that was pushed again goes back with its namespace, from the backup. The undo needs none.
+# A tag that was pushed again goes back with its namespace. The node has kept the earlier image, and so the later one for the undo.
 digest() { "$KONTIKI" image list -n shop -o json | python3 -c 'import json, sys; print(json.load(sys.stdin)["items"][0]["digest"])'; }
 earlier=$(digest) moment=$(date -u +%FT%T.%NZ)
 other_image
@@ -62,7 +62,7 @@ once '*pushed*' image push -n shop --name shop:1 other.tar
 later=$(digest)
 test "$later" != "$earlier"
 once '*keeps its later image docker.io/library/shop:1*kontiki restore -n shop --at rev:*' revert -n shop statefulset/db --to "$moment"
-once "*objects *history, rev:*image shop/docker.io/library/shop:1 *backup *${later:0:19}*undo: *" restore -n shop --at "$moment"
+once "*objects *history, rev:*image shop/docker.io/library/shop:1 *node server-0*${later:0:19}*undo: *" restore -n shop --at "$moment"
 read -ra undo < <(undo_command)
 test "$(digest)" = "$earlier"
 once '*image shop/docker.io/library/shop:1 *node server-0*undo: *' "${undo[@]}"
