@@ -13,13 +13,14 @@
 //! |---|---|
 //! | `tree` | walks and writes the files of a volume |
 //! | `instant` | copies files as they were at one instant, with only a short pause of the pods |
-//! | `repository` | reads and writes backups in the format of restic |
+//! | `repository`, [`locks`] | read and write backups and their locks in the format of restic |
 //! | `transfer` | sends the files of a volume to another node |
 //! | `link`, `requests` | the worker's end of the stream, and its requests to the server |
 
 pub mod cache;
 pub mod frames;
 pub mod jobs;
+pub mod locks;
 pub mod server;
 pub mod storage;
 pub mod volume_commands;

@@ -57,6 +57,9 @@ pub enum VolumeCommand {
     Discard(Dataset),
 }
 
+/// The tag of a snapshot with the size of its volume, in bytes.
+pub const SIZE_TAG: &str = "size";
+
 /// A volume of a backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupSource {
@@ -154,6 +157,24 @@ pub struct ResticSnapshot {
     pub bytes: u64,
     /// Those of [`BackupSource`], sorted.
     pub tags: Vec<String>,
+}
+
+impl BackupSource {
+    /// Makes the snapshot name at least this size. After a restore of the objects, a volume can be larger than the servers know,
+    /// and its data would not fit into a new one of their size.
+    pub fn raise_size(&mut self, bytes: u64) {
+        let prefix = format!("{SIZE_TAG}=");
+
+        for tag in &mut self.tags {
+            let named = tag
+                .strip_prefix(&prefix)
+                .and_then(|size| size.parse::<u64>().ok());
+
+            if named.is_some_and(|named| named < bytes) {
+                *tag = format!("{prefix}{bytes}");
+            }
+        }
+    }
 }
 
 impl RepositoryKey {

@@ -280,13 +280,23 @@ impl VolumeCommandExecutor {
         let mut volumes = Vec::new();
         let mut all = Vec::new();
 
-        for BackupSource { place, key, tags } in sources {
-            let opened = self.open(&place).await?;
+        for mut wanted in sources {
+            let opened = self.open(&wanted.place).await?;
+
+            // A directory can hold more than its size, and a restore may give its files a volume with a limit.
+            let size = match opened.size {
+                0 => {
+                    datasets::used_bytes(&self.shared, &wanted.place).map_or(0, |used| used.saturating_mul(2))
+                }
+                size => size,
+            };
+
+            wanted.raise_size(size);
 
             volumes.push(BackupVolume {
                 source: source(&opened, Some(pause)),
-                key,
-                tags,
+                key: wanted.key,
+                tags: wanted.tags,
             });
 
             all.push(opened);

@@ -7,6 +7,7 @@
 //! | Modules | Responsibility |
 //! |---|---|
 //! | `repository`, `password`, `tags` | the files of the repositories, the Secret that opens them, and what a snapshot says about itself |
+//! | `locking` | keeps backups and removals apart |
 //! | `size` | the room that a restore needs |
 //! | `cache` | the files of a bucket that each backup reads |
 //! | `volume_commands`, `progress`, `status` | back up or restore once, and record the progress and the result in the volume |
@@ -19,6 +20,7 @@ mod cache;
 mod cleanup;
 mod completeness;
 mod coverage;
+mod locking;
 mod metrics;
 mod omissions;
 mod password;

@@ -16,7 +16,7 @@ use raft_store::{Feature, MemberId, Store, View};
 use tokio_util::sync::CancellationToken;
 
 use crate::inventory::{BuiltInVolume, DecryptingView};
-use crate::locks::VolumeLocks;
+use crate::locks::{SeenLocks, VolumeLocks};
 
 /// Tells whether another server has answered this one lately.
 pub type ServerLiveness = Arc<dyn Fn(MemberId) -> bool + Send + Sync>;
@@ -42,6 +42,8 @@ pub struct VolumeOpsContext {
     pub client: Client,
     /// One backup or cleanup at a time writes to the repository of a volume.
     pub(crate) locks: VolumeLocks,
+    /// The locks that others have in those repositories.
+    pub(crate) seen_locks: SeenLocks,
     /// The directory with the store.
     pub(crate) server_dir: Arc<Path>,
     keyring: Arc<Keyring>,
@@ -84,6 +86,7 @@ impl VolumeOpsContext {
             api,
             client,
             locks,
+            seen_locks: SeenLocks::default(),
             server_dir,
             keyring,
             original_password,

@@ -1,9 +1,12 @@
-//! Lets only one task of a server work on a volume at a time.
+//! Lets only one task of a server work on a volume at a time. `backups::locking` does the same among servers.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use api_objects::ids::VolumeName;
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 /// The names of the volumes that a task works on.
 #[derive(Clone, Default)]
@@ -13,6 +16,33 @@ pub(crate) struct VolumeLocks(watch::Sender<BTreeSet<VolumeName>>);
 pub(crate) struct VolumeLockGuard {
     locks: VolumeLocks,
     volumes: Vec<VolumeName>,
+}
+
+/// When this server first saw the lock files of others, by their repositories and paths. Clones share that.
+#[derive(Clone, Default)]
+pub(crate) struct SeenLocks(Arc<Mutex<BTreeMap<PathBuf, BTreeMap<String, Instant>>>>);
+
+impl SeenLocks {
+    /// Remembers exactly these locks of a repository, and returns when each was first seen.
+    pub(crate) fn note<'a>(
+        &self,
+        repository: &Path,
+        paths: impl Iterator<Item = &'a String>,
+        now: Instant,
+    ) -> BTreeMap<String, Instant> {
+        let mut seen = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let before = seen.remove(repository).unwrap_or_default();
+
+        let first_seen: BTreeMap<_, _> = paths
+            .map(|path| (path.clone(), before.get(path).copied().unwrap_or(now)))
+            .collect();
+
+        if !first_seen.is_empty() {
+            seen.insert(repository.to_owned(), first_seen.clone());
+        }
+
+        first_seen
+    }
 }
 
 impl VolumeLocks {

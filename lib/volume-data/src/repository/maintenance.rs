@@ -1,6 +1,7 @@
 //! Prepares, lists, prunes and verifies a repository.
 //!
-//! No task takes a lock. A prune writes new packs and index files before it removes old ones, and deletes a pack only if an earlier
+//! The server holds the lock of the repository for a task. Restores and servers of earlier versions take none, so a prune writes
+//! new packs and index files before it removes old ones, and deletes a pack only if an earlier
 //! prune has marked it and no snapshot has come to use it since.
 
 use std::collections::BTreeMap;

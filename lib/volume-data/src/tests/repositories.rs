@@ -460,3 +460,22 @@ fn a_file_that_reads_like_an_empty_directory_survives_a_prune() {
 
     maintain(&site.repository, RepositoryTask::Verify(DataSubset::ALL)).unwrap();
 }
+
+#[test]
+fn restic_reads_the_lock_of_a_server() {
+    let site = Site::new();
+    site.write("file", "text");
+    site.back_up();
+
+    let lock = crate::locks::RepositoryLock {
+        hostname: "server 1".to_owned(),
+        time: jiff::Timestamp::now(),
+        ..Default::default()
+    };
+
+    let path = lock.write(&*site.repository, &key()).unwrap();
+    let read = crate::locks::RepositoryLock::read(&*site.repository, &key(), &path);
+    assert_eq!(read.unwrap(), Some(lock));
+
+    site.restic(&["cat", "lock", path.trim_start_matches("locks/")]);
+}

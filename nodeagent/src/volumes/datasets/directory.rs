@@ -82,6 +82,8 @@ pub(super) struct DatasetSpec {
 pub struct OpenDataset {
     /// The directory that pods see.
     pub files: PathBuf,
+    /// The size that its volume file has grown to; 0 without one.
+    pub size: u64,
     /// An empty directory in the same file system, if that has reflinks.
     pub scratch: Option<PathBuf>,
     /// An empty directory on the disk of the host.
@@ -335,6 +337,7 @@ impl DatasetDirectory {
 
         Ok(OpenDataset {
             files: self.files(),
+            size: self.size(),
             scratch,
             host_scratch,
             host_scratch_bytes,

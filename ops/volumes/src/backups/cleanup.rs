@@ -16,6 +16,7 @@ use tokio::time::Instant;
 use volume_data::jobs::{PRUNE_GRACE, RepositoryTask};
 use volume_data::volume_commands::ResticSnapshot;
 
+use super::locking::{self, HeldLock, LockPurpose};
 use super::password::RepositoryPassword;
 use super::repository::{DELETED, SNAPSHOTS, VolumeBackupDestination, VolumeRepository};
 use super::retention::{self, RepositoryUse, RetentionCandidate};
@@ -213,6 +214,7 @@ impl RepositorySweep<'_> {
         }
 
         let removed = forget.len();
+        let lock = self.lock(repository).await?;
 
         repository
             .execute(
@@ -224,6 +226,7 @@ impl RepositorySweep<'_> {
             )
             .await?;
 
+        lock.release().await;
         marked.insert(name.clone(), (!is_finishing).then(Instant::now));
         tracing::info!(volume = %name, removed, "cleaned up the backups of a volume");
         Ok(())
@@ -268,6 +271,8 @@ impl RepositorySweep<'_> {
 
     /// The volume may have come back while the snapshots were read.
     async fn remove(&self, repository: &VolumeRepository) -> Result<(), Failure> {
+        let lock = self.lock(repository).await?;
+
         if self
             .context
             .current()
@@ -279,7 +284,12 @@ impl RepositorySweep<'_> {
             tracing::info!(volume = %repository.volume, "removed the backups of a deleted volume");
         }
 
+        lock.release().await;
         Ok(())
+    }
+
+    async fn lock(&self, repository: &VolumeRepository) -> Result<HeldLock, Failure> {
+        locking::take(self.context, repository, &self.password, LockPurpose::Removal).await
     }
 
     /// What a repository is needed for, if this server cleans it up.

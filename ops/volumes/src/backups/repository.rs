@@ -205,7 +205,8 @@ impl VolumeRepository {
             .await
     }
 
-    fn storage_without_reserve(&self) -> Arc<dyn RepositoryStorage> {
+    /// The storage for what must also work on a full disk, such as a removal and its lock.
+    pub(super) fn storage_without_reserve(&self) -> Arc<dyn RepositoryStorage> {
         Arc::new(RepositoryFiles {
             tree: self.tree.clone(),
             keeps_reserve: false,

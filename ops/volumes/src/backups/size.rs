@@ -1,9 +1,9 @@
 //! Decides how large a volume must be to take a backup. The claim that gets the data may be smaller than the one that had it.
 
 use serde::{Deserialize, Serialize};
-use volume_data::volume_commands::ResticSnapshot;
+use volume_data::volume_commands::{ResticSnapshot, SIZE_TAG};
 
-use super::tags::{SIZE_TAG, tag};
+use super::tags::tag;
 
 /// What an empty file system takes of a small volume, at most.
 const FILE_SYSTEM_BYTES: u64 = 32 << 20;
@@ -51,7 +51,28 @@ impl BackupSize {
 
 #[cfg(test)]
 mod tests {
+    use volume_data::volume_commands::BackupSource;
+
     use super::*;
+
+    /// The claim was enlarged from 200 to 400 MiB, and its objects were then restored to the time before.
+    #[test]
+    fn the_backup_of_a_volume_that_is_larger_than_its_claim_gets_the_room_of_the_volume() {
+        let place = serde_json::json!({"volume": "pvc-a"});
+        let source = serde_json::json!({"place": place, "key": "", "tags": [format!("size={}", 200 << 20)]});
+        let mut source: BackupSource = serde_json::from_value(source).unwrap();
+        source.raise_size(0);
+        source.raise_size(400 << 20);
+
+        let snapshot = ResticSnapshot {
+            id: api_objects::ids::SnapshotId::new("s"),
+            time: jiff::Timestamp::UNIX_EPOCH,
+            bytes: 340 << 20,
+            tags: source.tags,
+        };
+
+        assert_eq!(BackupSize::of(&snapshot).needed(200 << 20), 400 << 20);
+    }
 
     #[test]
     fn a_claim_grows_only_if_the_data_needs_it() {

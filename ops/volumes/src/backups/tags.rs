@@ -2,12 +2,9 @@
 
 use api_objects::ids::{DatasetId, VolumeName};
 use restore_plan::{BackupCandidate, BackupKind};
-use volume_data::volume_commands::ResticSnapshot;
+use volume_data::volume_commands::{ResticSnapshot, SIZE_TAG};
 
 use crate::inventory::BuiltInVolume;
-
-/// The tag with the capacity of the volume, in bytes.
-pub(super) const SIZE_TAG: &str = "size";
 
 /// The tag of the snapshots of a kind.
 pub fn kind_tag(kind: BackupKind) -> &'static str {

@@ -22,6 +22,7 @@ use volume_data::volume_commands::{
     BackupSource, CommandProgress, ResticSnapshot, TargetDataset, VolumeCommand, VolumeCommandOutcome,
 };
 
+use super::locking::{self, LockPurpose};
 use super::password::RepositoryPassword;
 use super::progress::deletion;
 use super::repository::{self, VolumeBackupDestination, VolumeRepository};
@@ -338,8 +339,10 @@ async fn append(
         .collect();
 
     let mut warnings = Vec::new();
+    let mut locks = Vec::new();
 
     for (repository, cache) in repositories.iter().zip(&caches) {
+        locks.push(locking::take(context, repository, password, LockPurpose::Backup).await?);
         warnings.extend(repository.prepare(password, cache.clone()).await?);
     }
 
@@ -351,6 +354,10 @@ async fn append(
     let storages: Vec<Arc<dyn RepositoryStorage>> = repositories.iter().zip(&caches).map(storage).collect();
     let mut outcome = serve(context, command, (&storages, RepositoryAccess::Append), progress).await?;
     outcome.warnings.append(&mut warnings);
+
+    for lock in locks {
+        lock.release().await;
+    }
 
     drop(tasks::spawn_blocking(move || caches.iter().flatten().for_each(|cache| cache.trim())).await);
     Ok(outcome)
