@@ -339,7 +339,6 @@ impl OperationRecord {
             );
         }
 
-        // The record expires by this time.
         if self.phase.is_finished() && !previous.phase.is_finished() {
             assert!(self.finished.is_some(), "an operation that ends records the time");
         } else {

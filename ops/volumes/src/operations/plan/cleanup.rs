@@ -8,7 +8,7 @@ use std::time::Duration;
 use api_objects::datasets::{Dataset, LOCK, OPERATION};
 use api_objects::directories::annotation;
 use api_objects::tree::{remove, str_at};
-use jiff::{SignedDuration, Timestamp};
+use jiff::Timestamp;
 use json_tree::Value;
 use raft_store::Key;
 
@@ -27,12 +27,13 @@ const SETTLE: Duration = Duration::from_secs(1);
 const START_WAIT: Duration = Duration::from_secs(30);
 /// The same for a misplaced pod whose deletion is refused. It includes the time in which no server could act.
 const DELETION_WAIT: Duration = Duration::from_mins(10);
-/// How long a finished record stays.
-const KEEP: SignedDuration = SignedDuration::from_hours(24);
+/// How long a finished record stays. Like all times here, it counts from when this server first saw that version, because the
+/// date may jump.
+const KEEP: Duration = Duration::from_hours(24);
 /// The same for those that no user looks up later. A failed automatic operation is repeated when its record is gone.
-const KEEP_BRIEFLY: SignedDuration = SignedDuration::from_mins(5);
+const KEEP_BRIEFLY: Duration = Duration::from_mins(5);
 /// How long a record waits for a node that was removed from the cluster.
-const ABSENCE_MAX: SignedDuration = SignedDuration::from_hours(30 * 24);
+const ABSENCE_MAX: Duration = Duration::from_hours(30 * 24);
 
 #[derive(Debug)]
 pub(crate) enum AttemptCleanupAction {
@@ -80,7 +81,7 @@ pub(crate) fn next(
     rest.pods.retain(|saved| !is_settled(objects, saved));
 
     rest.leftovers
-        .retain(|leftover| !is_obsolete(objects, record, leftover, now));
+        .retain(|leftover| !is_obsolete(objects, record, leftover, unchanged));
 
     if rest.pods.len() + rest.leftovers.len() < record.pods.len() + record.leftovers.len() {
         return commit(rest);
@@ -88,12 +89,7 @@ pub(crate) fn next(
 
     let is_clean = record.pods.is_empty() && record.leftovers.is_empty();
 
-    if is_clean
-        && record.phase.is_finished()
-        && record
-            .finished
-            .is_none_or(|at| now.duration_since(at) >= keep(record))
-    {
+    if is_clean && record.phase.is_finished() && unchanged >= keep(record) {
         return Some(AttemptCleanupAction::Commit(vec![operation.delete()]));
     }
 
@@ -129,7 +125,7 @@ pub(crate) fn release(objects: &dyn ObjectLookup, volume: &str) -> Option<Vec<Co
     Some(vec![condition, ConditionalWrite::put(VOLUMES, volume)])
 }
 
-fn keep(record: &OperationRecord) -> SignedDuration {
+fn keep(record: &OperationRecord) -> Duration {
     let is_repeated = record.is_automatic && record.phase == OperationPhase::Failed;
 
     if record.is_dry_run
@@ -178,11 +174,9 @@ fn is_obsolete(
     objects: &dyn ObjectLookup,
     record: &OperationRecord,
     leftover: &LeftoverDataset,
-    now: Timestamp,
+    unchanged: Duration,
 ) -> bool {
-    let is_old = record
-        .finished
-        .is_some_and(|at| now.duration_since(at) >= ABSENCE_MAX);
+    let is_old = record.phase.is_finished() && unchanged >= ABSENCE_MAX;
 
     is_named(objects, record, leftover)
         || (is_old && NodeLookup::of(objects, record).named(&leftover.node).is_none())

@@ -862,8 +862,9 @@ fn a_record_expires_after_its_cleanup_and_a_named_copy_gets_no_order() {
         let step = cleanup::next(
             objects,
             &ended(copies),
-            Duration::ZERO,
-            NOW + SignedDuration::from_hours(hours),
+            Duration::from_hours(hours),
+            // The date has jumped.
+            NOW + SignedDuration::from_hours(99_999),
         );
 
         matches!(step, Some(cleanup::AttemptCleanupAction::Commit(writes)) if matches!(writes[0].change, WriteEffect::Delete))
