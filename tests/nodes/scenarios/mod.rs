@@ -158,7 +158,7 @@ fn random_operators_get_the_data_that_a_model_expects() -> Result<()> {
 
 #[test]
 fn random_operators_get_what_the_plan_says_while_things_go_wrong() -> Result<()> {
-    play("mishaps", 1)
+    play("mishaps", 0)
 }
 
 #[test]

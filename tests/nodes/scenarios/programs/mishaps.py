@@ -1,20 +1,25 @@
 """mishaps.py FIRST..LAST: the operators of operators.py take their data back while things go wrong.
 
 Their commands overlap, their claims are created again and enlarged, and the destination loses files. For all of them at
-once, the destination is away, a node is lost, another tenant deletes many claims, and the nodes give up what they keep.
+once, the destination is away, a node is lost, another tenant deletes many claims, the nodes give up what they keep, the
+keys are rotated and pruned, and the disk is nearly full. The server is killed during their large restores.
 
 No model can tell which state is the best one then. The rules are therefore these:
 
 - After exit code 0, the claim has the data that it had at the time in the plan. After any other, its data is as before.
 - An undo gives the data that its command has replaced, and never uses a backup.
 - A command fails only for a reason that the operator knows. A backup that has just succeeded can be restored.
+- A restore or an undelete whose server is killed changes nothing, or becomes complete by itself.
 """
 
+import base64
 import glob
 import json
 import os
 import re
 import shlex
+import shutil
+import subprocess
 import sys
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
@@ -33,6 +38,7 @@ from operators import (
     Operator,
     attempt,
     kill_the_node,
+    rotate_the_keys,
     run,
     same,
 )
@@ -41,6 +47,13 @@ from wait import until
 NEVER = datetime.max.replace(tzinfo=timezone.utc)
 # One more than a node lists.
 NEIGHBOR_CLAIMS = 101
+SERVER = 'server-0'
+# Together they exceed one transaction.
+BULK_SECRETS, BULK_BYTES = 24, 700_000
+WAYS_BACK = ['restore --volumes', 'undelete', 'restore']
+FILLER = os.environ['DISK'] + '/filler'
+# This is too little for the history, and leaves room for a few volumes beside what the store and the backups keep free.
+NEARLY_FULL_BYTES = 220 << 20
 
 
 def now() -> datetime:
@@ -104,6 +117,7 @@ class Undo:
 class UnluckyOperator(Operator):
     def __init__(self, seed: int, moments: list[Moment]) -> None:
         super().__init__(seed, moments)
+        self.seed = seed
         self.periods: list[Period] = []
         self.undos: list[Undo] = []
         self.counts: Counter[str] = Counter()
@@ -204,7 +218,7 @@ class UnluckyOperator(Operator):
         return self.undos[-1]
 
     def may_fail(self) -> bool:
-        return self.has_lost_a_file or not os.path.exists(BACKUPS)
+        return self.has_lost_a_file or not os.path.exists(BACKUPS) or os.path.exists(FILLER)
 
     def restore(self) -> None:
         self.restore_and_keep_the_undo()
@@ -282,6 +296,65 @@ class UnluckyOperator(Operator):
             self.latest_undo = self.undos[-1]
             self.undo_the_latest_command()
 
+    def survive_a_crash(self, way: str) -> None:
+        """Deletes a large namespace, and kills the server that brings it back."""
+        bulk = {f'bulk-{n}': base64.b64encode(self.random.randbytes(BULK_BYTES)).decode() for n in range(BULK_SECRETS)}
+        for name, text in bulk.items():
+            secret = {'apiVersion': 'v1', 'kind': 'Secret', 'metadata': {'name': name}, 'data': {'bulk': text}}
+            self.kubectl('create', '-f', '-', stdin=json.dumps(secret))
+
+        self.write()
+        saved, moment = self.text, now().isoformat()
+        backup = json.loads(run(KONTIKI, 'backup', 'create', '--volumes', BACKUPS, '-o', 'json'))['name']
+        self.write()
+        self.remove_namespace()
+        rotate_the_keys()
+
+        source = ('--from', f'{BACKUPS}/{backup}.json', '--at', 'latest') if '--volumes' in way else ('--at', moment)
+        words = (KONTIKI, *way.split(), '-n', self.namespace, *source)
+        began = now()
+        self.kill_the_server_during(words)
+
+        if not self.kubectl('get', 'namespace', self.namespace, '--ignore-not-found'):
+            self.counts['a repeated command'] += 1
+            run(*words)
+
+        def missing() -> list[str]:
+            found = json.loads(self.kubectl('get', 'secrets', '-o', 'json'))['items']
+            texts = {secret['metadata']['name']: secret['data']['bulk'] for secret in found}
+            return [name for name in bulk if texts.get(name) != bulk[name]]
+
+        same('the list of missing Secrets', missing(), [])
+        self.expect({saved if '--volumes' in way else self.text}, [], began)
+        self.kubectl('delete', 'secrets', '--all')
+        self.latest_undo = None
+
+    def remove_namespace(self) -> None:
+        volume = 'pv/' + self.field('pvc/data', '.spec.volumeName')
+        self.kubectl('delete', 'namespace', self.namespace)
+        until(lambda: not self.kubectl('get', volume, '--ignore-not-found'), PATIENCE, lambda: f'{volume} stays', 1)
+
+    def kill_the_server_during(self, words: tuple[str, ...]) -> None:
+        """The journal exists before any object is written, and the namespace is the first of these."""
+        of_journal = ('configmaps', '-n', 'kube-system', '-l', 'kontiki.local/journal')
+        of_namespace = ('namespaces', '--field-selector', f'metadata.name={self.namespace}')
+        sign = self.random.choice([of_journal, of_namespace, of_namespace])
+        self.steps[-1] += f' of {" ".join(words[1:3])} at the {sign[0]}'
+
+        watching = ('kubectl', 'get', *sign, '--watch', '-o', 'name', f'--request-timeout={PATIENCE}s')
+        with subprocess.Popen(watching, stdout=subprocess.PIPE) as watch:
+            with subprocess.Popen(words, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as command:
+                has_begun = watch.stdout and watch.stdout.readline()
+                run(KONTIKI, 'local', 'kill', SERVER, '--name', CLUSTER)
+                command.kill()
+            watch.kill()
+
+        run(KONTIKI, 'local', 'restart', SERVER, '--name', CLUSTER)
+        assert has_begun, 'the command has written nothing'
+        self.counts['a journal after a crash'] += bool(run('kubectl', 'get', *of_journal, '-o', 'name'))
+        # It fails if the restore had not begun.
+        attempt(KONTIKI, 'volume', 'wait')
+
     def recover(self, ended, began: datetime) -> None:
         outcome = Outcome.of(ended, self.namespace)
         self.latest_undo = None
@@ -321,6 +394,11 @@ def let_kept_data_expire() -> None:
     run(KONTIKI, 'config', 'unset', 'deleted-volumes-age')
 
 
+def fill_the_disk() -> None:
+    free = shutil.disk_usage(os.path.dirname(FILLER)).free
+    run('fallocate', '--length', str(free - NEARLY_FULL_BYTES), FILLER)
+
+
 def main() -> None:
     first, last = map(int, sys.argv[1].split('..'))
     moments: list[Moment] = []
@@ -337,6 +415,7 @@ def main() -> None:
         for _ in range(2):
             back_up(operators, moments, each)
             play_a_round()
+            rotate_the_keys()
             play_a_round()
         back_up(operators, moments, each)
 
@@ -352,6 +431,16 @@ def main() -> None:
 
         let_kept_data_expire()
         each(UnluckyOperator.undo_an_earlier_command)
+
+        for one in operators[: len(WAYS_BACK)]:
+            one.do(UnluckyOperator.survive_a_crash, WAYS_BACK[one.seed % len(WAYS_BACK)])
+
+        fill_the_disk()
+        each(UnluckyOperator.restore_and_keep_the_undo)
+        each(UnluckyOperator.undo_an_earlier_command)
+        os.remove(FILLER)
+        back_up(operators, moments, each)
+        each(UnluckyOperator.try_the_new_backup)
 
     for source, count in sorted(sum((one.counts for one in operators), Counter()).items()):
         print(f'from {source}: {count}')

@@ -2,6 +2,7 @@
 
 All seeds act side by side, one step in each round. A round ends with a moment to which later steps can return, and some
 also with a backup of the cluster. At the end a node is lost and returns, and a copy of the cluster starts at a moment.
+The keys are rotated and pruned in between.
 The model has only what the operator has done.
 """
 
@@ -27,7 +28,8 @@ KONTIKI, FOLDER = os.environ['KONTIKI'], os.environ['FOLDER']
 BACKUPS, CLUSTER = FOLDER + '/backups', os.path.basename(FOLDER)
 BUSYBOX = os.environ['CACHE'] + '/images/busybox.tar'
 LOST = 'agent-0'
-INCOMPLETE = 3
+INCOMPLETE, STILL_NEEDED = 3, 7
+ROTATE_EVERY = 4
 
 CLAIM = """---
 {apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: NAME},
@@ -326,6 +328,11 @@ def end_round(number):
     return Moment(datetime.now(timezone.utc).isoformat(), backup)
 
 
+def rotate_the_keys():
+    run(KONTIKI, 'secrets', 'rotate-key')
+    run(KONTIKI, 'secrets', 'prune-keys', '--yes', codes=(0, STILL_NEEDED))
+
+
 def kill_the_node():
     run(KONTIKI, 'local', 'kill', LOST, '--name', CLUSTER)
     # The controller writes the same after its grace period.
@@ -367,6 +374,8 @@ def main():
             moments.append(end_round(number))
             for one in operators:
                 one.remember(bool(moments[-1].backup))
+            if number % ROTATE_EVERY == 1:
+                rotate_the_keys()
         lose_a_node(each)
         start_a_copy(each, moments, random.Random(first).randrange(ROUNDS))
     failures = sum(bool(one.failure) for one in operators)
