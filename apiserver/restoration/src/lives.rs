@@ -10,7 +10,7 @@ use crate::claims::retained;
 use crate::state::{
     DAEMON_SETS, DEPLOYMENTS, JOBS, NAMESPACES, NODES, PODS, REPLICA_SETS, STATEFUL_SETS, retain,
 };
-use crate::{ObjectDraft, RestorationPlanner, RestorationRequest, RestoreMode, versions};
+use crate::{ObjectDraft, RestorationPlanner, RestorationRequest, RestoreMode, runs, versions};
 
 /// The fields that the server and the controllers set for one life of an object.
 const OF_ONE_LIFE: [&str; 7] = [
@@ -210,6 +210,10 @@ impl RestorationPlanner<'_> {
             }
             _ if mode == RestoreMode::Undelete => {
                 begin_life(&mut object);
+
+                if runs::is_finished_run(resource, earlier) {
+                    carry_over(&mut object, earlier, "status");
+                }
 
                 if resource == JOBS {
                     renew_job(&mut object);

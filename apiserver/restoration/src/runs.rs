@@ -19,6 +19,11 @@ pub(crate) fn has_finished(object: &Value) -> bool {
     ending(object).is_some() || matches!(str_at(object, "status.phase"), "Succeeded" | "Failed")
 }
 
+/// Whether an object is a Job or a pod that has finished.
+pub(crate) fn is_finished_run(resource: &str, object: &Value) -> bool {
+    [JOBS, PODS].contains(&resource) && has_finished(object)
+}
+
 fn ending(job: &Value) -> Option<&Value> {
     let is_final = |condition: &&Value| {
         condition["status"] == "True" && matches!(str_at(condition, "type"), "Complete" | "Failed")
@@ -32,11 +37,13 @@ fn time_at(object: &Value, path: &str) -> Option<Timestamp> {
 }
 
 impl RestorationPlanner<'_> {
-    /// A restored object that has finished keeps its status. Controllers may delete it for that.
+    /// An object that comes back finished keeps its status. Controllers may delete it for that.
     pub(crate) fn check_run(&mut self, key: &Key, object: &mut Value) -> Result<(), RestorationObstacle> {
         let RestorationRequest { mode, now, time, .. } = self.request;
 
-        if mode != RestoreMode::Restore || ![JOBS, PODS].contains(&&*key.resource) || !has_finished(object) {
+        if !matches!(mode, RestoreMode::Restore | RestoreMode::Undelete)
+            || !is_finished_run(&key.resource, object)
+        {
             return Ok(());
         }
 
@@ -60,7 +67,7 @@ impl RestorationPlanner<'_> {
         if !self.is_named(key) {
             return Err(RestorationObstacle::new(
                 "it had finished, and its ttlSecondsAfterFinished would delete it again",
-                "restore it by its name to keep it",
+                "bring it back by its name to keep it",
             ));
         }
 
@@ -104,11 +111,12 @@ impl RestorationPlanner<'_> {
             } else if is_suspended(present) && !is_suspended(object) && !has_finished(present) {
                 self.warn(key, "is resumed, and starts its pods");
             }
-        } else if is_suspended(object) {
-            self.warn(key, "runs again when it is resumed");
-        } else if self.request.mode == RestoreMode::Undelete {
-            self.warn(key, "runs again");
         } else if !has_finished(earlier) {
+            if is_suspended(object) {
+                self.warn(key, "runs again when it is resumed");
+                return;
+            }
+
             let step = command_line!("kubectl delete {}", arguments(key));
 
             self.warn(
@@ -159,7 +167,19 @@ impl RestorationPlanner<'_> {
     fn renew_pod(&mut self, ObjectDraft { key, object, .. }: &mut ObjectDraft<'_>, earlier: &Value) {
         let RestorationRequest { mode, now, .. } = self.request;
 
-        if mode == RestoreMode::Restore && has_finished(earlier) {
+        if mode != RestoreMode::Restore {
+            // Admission sets these from the present classes, and refuses other values.
+            for path in [
+                "spec.priority",
+                "spec.preemptionPolicy",
+                "spec.overhead",
+                "spec.ephemeralContainers",
+            ] {
+                remove(object, path);
+            }
+        }
+
+        if has_finished(earlier) {
             return;
         }
 
@@ -181,14 +201,9 @@ impl RestorationPlanner<'_> {
         if mode == RestoreMode::Restore {
             set(object, "status", json!({"phase": "Pending"}));
             carry_over(object, earlier, "status.qosClass");
-        } else {
-            // Admission sets these from the present classes, and refuses other values.
-            for path in ["spec.priority", "spec.preemptionPolicy", "spec.overhead"] {
-                remove(object, path);
-            }
         }
 
-        if has_finished(earlier) || matches!(str_at(earlier, "spec.restartPolicy"), "Never" | "OnFailure") {
+        if matches!(str_at(earlier, "spec.restartPolicy"), "Never" | "OnFailure") {
             self.warn(key, "runs again");
         }
     }

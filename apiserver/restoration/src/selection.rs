@@ -38,7 +38,14 @@ const DEPTH_MAX: usize = 8;
 
 /// Whether an undelete of its namespace leaves an object to its controller, which creates it again.
 pub fn is_recreated(resource: &str, object: &Value) -> bool {
-    controller(object).is_some() && !STATEFUL.contains(&resource)
+    let Some(owner) = controller(object) else {
+        return false;
+    };
+
+    // An operator would run its Job again. A CronJob that is new has missed no run.
+    let is_finished_work = resource == JOBS && owner["kind"] != "CronJob" && runs::has_finished(object);
+
+    !STATEFUL.contains(&resource) && !is_finished_work
 }
 
 impl RestorationPlanner<'_> {

@@ -13,14 +13,13 @@
 //! | [`moment`], [`history`] | parse `--at`, and find the backup that contains this state |
 //! | [`reader`], `archive`, [`progress`] | download what this state needs, once |
 //! | `earlier`, `server_history` | find the state of a restore in the backups and in the history of the server |
-//! | [`selection`], `batches` | compute the transaction of a restore, and write it |
+//! | [`selection`] | computes the transaction of a restore |
 //! | [`boot`] | verifies a backup by starting an API server from it |
 //! | [`folder`], [`files`], `bucket`, `download`, `parts` | read and write the files of backups |
 //! | [`tree`], [`images`] | the same for the data of volumes, and for the blobs of pushed images |
 //! | [`destination`], [`free_space`] | notice a directory whose disk is missing, and keep backups from filling a disk |
 
 mod archive;
-mod batches;
 pub mod boot;
 mod bucket;
 mod default_directory;

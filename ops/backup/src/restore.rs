@@ -1,7 +1,7 @@
 //! Restores the objects of a namespace, or one object, while the cluster runs. All functions block.
 //!
 //! A restore first waits for a linearizable read, so that it does not start from a state that no quorum has confirmed. It does
-//! not stop other writers. It plans again after a conflict, and only attempts that write nothing count towards its limit.
+//! not stop other writers. It plans again after a conflict. What is too large for one transaction goes through the crate `journal`.
 //!
 //! | Module | Responsibility |
 //! |---|---|
@@ -18,25 +18,28 @@ use std::sync::Arc;
 use access::seal::Keyring;
 use api_objects::images::PushedImageRecord;
 use command::failure::{Failure, FailureCode};
-use raft_store::{Store, Transaction, View};
+use journal::{Journal, LargeWrite, LargeWriteError};
+pub use journal::{LABEL as JOURNAL_LABEL, record_name as journal_name};
+use raft_store::{CommandOutcome, Key, ProposeError, Store, Transaction, View};
 
 pub use self::api::{
     BackupKeys, PendingRestore, RequestedData, RestoreReport, ServerRestoreRequest, ServerRestoreResponse,
 };
 pub use self::error::RestoreError;
 use self::foreign::ForeignState;
-use crate::batches::{self, WrittenKeys};
 use crate::earlier::{EarlierSearch, EarlierState};
 use crate::images::ImageKey;
 use crate::progress::ProgressSink;
 use crate::schedule::{BackupRunner, BackupSchedule};
-use crate::selection::{RestoreEffect, RestoreSelection, RestoreSources, RestoreStates, SelectionPlan, open};
+use crate::selection::{
+    KeyringCodec, RestoreEffect, RestoreSelection, RestoreSources, RestoreStates, SelectionPlan, open,
+};
 use crate::{default_directory, history};
 
 /// A restore is computed again if one of its objects changes meanwhile.
 const ATTEMPTS_MAX: usize = 20;
 
-/// Returns the writes that are committed together with the last objects of a report. It is called again after a conflict.
+/// Returns the writes that are committed with the objects of a report, or after all of them. It is called again after a conflict.
 pub type FinalWrites<'a> = &'a mut dyn FnMut(&RestoreReport) -> Result<Transaction, Failure>;
 
 /// A restore whose earlier state is loaded.
@@ -123,30 +126,9 @@ impl<'a> ObjectRestore<'a> {
         self.foreign.as_ref()?.volume_password()
     }
 
-    /// Plans and writes until all objects are restored. A dry run commits only the final writes.
+    /// Plans and writes until the objects are restored. A dry run commits only the final writes.
     pub fn write(&self, final_writes: FinalWrites<'_>) -> Result<RestoreReport, RestoreError> {
-        let mut written = WrittenKeys::default();
-
-        match self.write_parts(final_writes, &mut written) {
-            Err(error) if !written.is_empty() => Err(RestoreError::Incomplete {
-                objects: written.len(),
-                revision: self.earlier.view.revision().0,
-                failure: error.into(),
-            }),
-            result => result,
-        }
-    }
-
-    /// A later plan leaves alone what an earlier one has written.
-    fn write_parts(
-        &self,
-        final_writes: FinalWrites<'_>,
-        written: &mut WrittenKeys,
-    ) -> Result<RestoreReport, RestoreError> {
-        let mut first = None::<RestoreReport>;
-        let mut attempts = 0;
-
-        while attempts < ATTEMPTS_MAX {
+        for _ in 0..ATTEMPTS_MAX {
             let now = current(self.store)?;
 
             let then = match &self.foreign {
@@ -154,28 +136,14 @@ impl<'a> ObjectRestore<'a> {
                 None => self.earlier.view.clone(),
             };
 
-            let states = RestoreStates {
+            let mut plan = self.plan(RestoreStates {
                 now: &now,
                 then: &then,
                 open: &|object| open(object, Some(&self.keyring)),
-            };
-
-            let mut plan = match self.plan(states) {
-                Ok(plan) => plan,
-                Err(refusal) if written.is_empty() => return Err(refusal.into()),
-                Err(refusal) => return Err(refusal.why("the rest was not restored").into()),
-            };
+            })?;
 
             let planned = std::mem::take(&mut plan.transaction);
-            let before = written.len();
-
-            let restored = match first.take() {
-                Some(first) if before > 0 => RestoreReport {
-                    objects: plan.effects.into_iter().chain(first.objects).collect(),
-                    ..first
-                },
-                _ => self.report(plan, &now),
-            };
+            let mut restored = self.report(plan, &now);
 
             let objects = if self.request.writes_objects() {
                 planned
@@ -184,32 +152,88 @@ impl<'a> ObjectRestore<'a> {
             };
 
             let last = final_writes(&restored)?;
-            let writing = batches::write(self.store, objects, last, states, written);
+            let records: Vec<Key> = last.operations.iter().map(|one| one.key().clone()).collect();
 
-            let is_written = tokio::runtime::Handle::current()
-                .block_on(writing)
-                .map_err(|error| RestoreError::Unconfirmed {
-                    failure: unavailable(error),
-                })?;
+            let Some(left) = tokio::runtime::Handle::current().block_on(self.commit(&now, objects, last))?
+            else {
+                continue;
+            };
 
-            if is_written {
-                return Ok(self.finish(restored));
+            if let Some((_, reason)) = left.iter().find(|(key, _)| records.contains(key)) {
+                return Err(RestoreError::Incomplete {
+                    objects: restored.objects.len(),
+                    revision: restored.revision,
+                    failure: Failure::new(FailureCode::Conflict, "the data is not restored").why(reason),
+                });
             }
 
-            first = Some(restored);
-            attempts = if written.len() > before { 0 } else { attempts + 1 };
+            for object in &left {
+                restored.objects.remove(&restoration::shown(&object.0));
+                restored.warnings.push(journal::warning(object));
+            }
+
+            return Ok(self.finish(restored));
         }
 
-        let what = if written.is_empty() {
-            "nothing was restored"
-        } else {
-            "the rest was not restored"
-        };
-
-        Err(Failure::new(FailureCode::Conflict, what)
+        Err(Failure::new(FailureCode::Conflict, "nothing was restored")
             .why("the objects keep changing")
             .fix("stop their writer, and repeat the command")
             .into())
+    }
+
+    /// Returns the objects that were left out, each with the reason; `None` if nothing was written, because `now` is outdated.
+    async fn commit(
+        &self,
+        now: &View,
+        objects: Transaction,
+        last: Transaction,
+    ) -> Result<Option<Vec<(Key, String)>>, RestoreError> {
+        let mut whole = objects.clone();
+        journal::append(&mut whole, last.clone());
+
+        if whole.operations.is_empty() {
+            return Ok(Some(Vec::new()));
+        }
+
+        match self.store.propose(whole).await {
+            Ok(CommandOutcome::Applied { .. }) => return Ok(Some(Vec::new())),
+            Ok(CommandOutcome::Refused { .. }) => return Ok(None),
+            Err(ProposeError::TooLarge { .. }) => {}
+            Err(error) => {
+                return Err(RestoreError::Unconfirmed {
+                    failure: unavailable(error),
+                });
+            }
+        }
+
+        let journal = Journal {
+            store: self.store,
+            keyring: Some(&self.keyring),
+            codec: &KeyringCodec(&self.keyring),
+        };
+
+        // The command of an earlier version chooses no id.
+        let id = match self.request.id.as_str() {
+            "" => uuid::Uuid::new_v4().to_string(),
+            id => id.to_owned(),
+        };
+
+        let write = LargeWrite {
+            id: &id,
+            planned_on: now,
+            objects,
+            last,
+        };
+
+        match journal.write(write).await {
+            Ok(written) => Ok(written.map(|written| written.left)),
+            Err(error @ LargeWriteError::NotBegun(_)) => Err(unavailable(error).into()),
+            Err(error @ LargeWriteError::Unconfirmed(_)) => {
+                let failure =
+                    unavailable(error).fix("see `kontiki status`, and wait with `kontiki volume wait`");
+                Err(RestoreError::Unconfirmed { failure })
+            }
+        }
     }
 
     fn plan(&self, states: RestoreStates<'_>) -> Result<SelectionPlan, Failure> {

@@ -4,6 +4,7 @@
 //! also keeps what admission would: each object has its namespace, and each address of a Service its IPAddress.
 
 mod addresses;
+mod codec;
 mod images;
 mod sources;
 mod undo;
@@ -15,8 +16,6 @@ use std::sync::Arc;
 use access::seal::Keyring;
 use api_objects::ids::VolumeName;
 use api_objects::kept::DatasetLineage;
-use api_objects::tree::str_at;
-use apiserver::transfer::StorageConverter;
 use command::failure::{Failure, FailureCode};
 use jiff::Timestamp;
 use json_tree::Value;
@@ -26,6 +25,8 @@ use restoration::{ObjectDecision, RestorationRefusal, RestoreMode, StateAtRevisi
 use restore_plan::{DataChoice, RestoreReportRow};
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::codec::KeyringCodec;
+use self::codec::RestoreEncoder;
 pub(crate) use self::sources::RestoreSources;
 use crate::folder::cluster_of;
 use crate::moment::RestoreTarget;
@@ -115,14 +116,6 @@ pub(crate) struct RestoreStates<'a> {
     pub(crate) then: &'a View,
     /// Decodes an object, also an encrypted one.
     pub(crate) open: &'a dyn Fn(&StoredObject) -> Option<Value>,
-}
-
-/// Encodes the objects that do not come back exactly as they were.
-struct RestoreEncoder<'a> {
-    converter: StorageConverter,
-    states: RestoreStates<'a>,
-    /// The custom resources whose definitions the converter has.
-    defined: BTreeSet<Arc<str>>,
 }
 
 /// Decodes a stored object, and first decrypts it if necessary. Returns `None` if its key is missing or it is damaged.
@@ -307,13 +300,9 @@ impl RestoreSelection {
                 .push(Precondition::Uid(key.clone(), uid.clone()));
         }
 
-        let mut encoder = RestoreEncoder {
-            converter: StorageConverter::new(keyring.clone()),
-            states,
-            defined: BTreeSet::new(),
-        };
-
+        let mut encoder = RestoreEncoder::new(keyring, states);
         plan.execute(rules.decisions, &mut encoder)?;
+        plan.outdate_claim_updates(states);
         plan.write_images(&images, time, &mut encoder)?;
 
         let origin = WriteOrigin {
@@ -455,40 +444,5 @@ impl SelectionPlan {
         {
             operations.push(WriteOperation::Put(wanted.clone()));
         }
-    }
-}
-
-impl RestoreEncoder<'_> {
-    fn encode(&mut self, key: &Key, tree: Value) -> Result<StoredObject, Failure> {
-        let RestoreStates { now, then, open } = self.states;
-        let version = str_at(&tree, "apiVersion").to_owned();
-
-        let failed = |error| {
-            refused(
-                format!("cannot encode {} of {version}: {error}", shown(key)),
-                "restore the other objects by their names",
-            )
-        };
-
-        if self.defined.insert(key.resource.clone())
-            && let Some(definition) = now
-                .find(DEFINITIONS, CLUSTER_SCOPE, &key.resource)
-                .and_then(|it| open(&it.object))
-        {
-            self.converter.adopt(definition).map_err(failed)?;
-        }
-
-        let is_sealed = [now, then]
-            .iter()
-            .any(|view| view.entry(key).is_some_and(|it| it.object.sealing.is_some()));
-
-        if is_sealed {
-            self.converter.encrypt([key.resource.to_string()].into());
-        } else {
-            self.converter.encrypt([].into());
-        }
-
-        let decoded = self.converter.adopt(tree).map_err(failed)?;
-        self.converter.object(&decoded).map_err(failed)
     }
 }

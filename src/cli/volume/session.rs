@@ -12,6 +12,7 @@ use command::progress::ProgressReporter;
 use controller_runtime::client::ResponseFuture;
 use controller_runtime::{Client, DeleteOptions, PatchKind, ResourceType, failure};
 use json_tree::{Value, json};
+use kontiki_backup::restore::JOURNAL_LABEL;
 use kontiki_volumes::operations::claims_of_each;
 use kontiki_volumes::operations::objects::{InMemoryObjects, NODES, ObjectLookup as _, PODS};
 use kontiki_volumes::operations::record::{
@@ -243,6 +244,7 @@ impl<'a> VolumeSession<'a> {
             return self.follow_to_the_data(self.named(id).await?).await;
         }
 
+        self.wait_for_journals().await?;
         let began = Instant::now();
 
         loop {
@@ -255,6 +257,28 @@ impl<'a> VolumeSession<'a> {
 
             sleep(POLL_EVERY).await;
         }
+    }
+
+    /// Waits until the objects of large restores and undeletes are written. Without volumes, these have no other record.
+    async fn wait_for_journals(&self) -> Result<(), Failure> {
+        let listing = || -> ResponseFuture<'_, Vec<Value>> {
+            Box::pin(async {
+                let query = [("labelSelector", JOURNAL_LABEL)];
+                Ok(self.client.list(&CONFIG_MAPS, NAMESPACE, &query).await?.items)
+            })
+        };
+
+        let mut step = None;
+
+        while !ask("cannot read the operations", PATIENCE[1], &listing)
+            .await?
+            .is_empty()
+        {
+            step.get_or_insert_with(|| self.progress.step("restoring the objects"));
+            sleep(POLL_EVERY).await;
+        }
+
+        Ok(())
     }
 
     /// A restore creates the operations on its volumes together with its objects, so these are read afterwards.

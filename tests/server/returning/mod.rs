@@ -1,5 +1,7 @@
 //! The rules for objects that come back, each with restore, undelete and revert. `run` in this folder has the histories.
 
+mod interrupted;
+
 use anyhow::Result;
 
 fn play(histories: &str) -> Result<()> {

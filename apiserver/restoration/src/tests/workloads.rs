@@ -34,8 +34,19 @@ fn a_job_runs_again_only_with_a_warning() {
     run(RestoreMode::Restore, EVERYTHING, &running, &[])
         .is(&["creates jobs/j", "warning: jobs/j runs again"]);
     run(RestoreMode::Restore, EVERYTHING, &finished, &[]).is(&["creates jobs/j"]);
-    run(RestoreMode::Undelete, EVERYTHING, &finished, &[])
-        .is(&["creates jobs/j", "warning: jobs/j runs again"]);
+    run(RestoreMode::Undelete, EVERYTHING, &running, &[])
+        .is(&["creates jobs/j", "warning: jobs/j runs again"])
+        .has("jobs/j", "/status", Value::Null);
+
+    let of_operator = [
+        plain("configmaps/c c"),
+        owned(finished[0].clone(), "v1 ConfigMap c c"),
+    ];
+
+    run(RestoreMode::Undelete, EVERYTHING, &of_operator, &[])
+        .is(&["creates configmaps/c", "creates jobs/j"])
+        .has("jobs/j", "/status/conditions/0/status", json!("True"));
+
     let expiring = |seconds: u32| [job(true, json!({"ttlSecondsAfterFinished": seconds}))];
     run(RestoreMode::Restore, EVERYTHING, &expiring(86_400), &[]).is(&["creates jobs/j"]);
     run(RestoreMode::Restore, EVERYTHING, &expiring(60), &[])
@@ -96,7 +107,8 @@ fn a_pod_begins_anew_or_is_left_to_its_controller() {
     run(RestoreMode::Restore, EVERYTHING, &[pod("Succeeded")], &node).is(&["creates pods/p"]);
     run(RestoreMode::Restore, EVERYTHING, &[pod("Succeeded")], &[]).is(&["warning: pods/p is left out"]);
     run(RestoreMode::Undelete, EVERYTHING, &[pod("Succeeded")], &node)
-        .is(&["creates pods/p", "warning: pods/p runs again"]);
+        .is(&["creates pods/p"])
+        .has("pods/p", "/status/phase", json!("Succeeded"));
 
     let then = [
         plain("statefulsets/db s"),

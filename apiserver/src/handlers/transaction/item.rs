@@ -92,7 +92,7 @@ pub(super) fn split(body: &Bytes) -> ApiResult<Vec<TransactionItem<Bytes>>> {
         .collect())
 }
 
-pub(super) fn check_count(count: usize) -> ApiResult<()> {
+fn check_count(count: usize) -> ApiResult<()> {
     if count > ITEMS_MAX {
         return Err(ApiError::TooLarge(format!(
             "a transaction has at most {ITEMS_MAX} items, not {count}"

@@ -1,9 +1,10 @@
 //! Transactions: writes of several objects that are committed together or not at all. Each write passes through the
 //! whole chain as a request of its own, with authorization, admission and an audit event, but its result is only
-//! staged. One proposal then commits all results.
+//! staged. One proposal then commits all results. Only an undelete may need more, and then goes through a journal.
 
 mod claims;
 mod item;
+mod large;
 mod revert;
 mod rules;
 mod sources;
@@ -28,15 +29,16 @@ use http_body_util::BodyExt as _;
 use item::{GeneratedItem, ItemHead, ItemLink, ItemMetadata, TransactionItem};
 use json_tree::json;
 use kinds::tree;
-use mvcc::{Entry, Key};
+use mvcc::{CommandOutcome, Entry, Key, Transaction, WriteOperation};
 use schema::Tree;
 use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use values::percent;
 
 /// Size limit of a transaction's body, which is about that of an entry of the log.
 const BYTES_MAX: usize = 16 << 20;
-/// Size limit of the objects that the items write. The store refuses more, so staging can stop there.
+/// Size limit of the objects that the items of a client write. The store refuses more, so staging can stop there.
 const STAGED_BYTES_MAX: usize = 17 << 20;
 /// Number of times that all items are staged, if other writers keep changing the objects.
 const ATTEMPTS_MAX: usize = 10;
@@ -86,8 +88,6 @@ fn is_dry_run(query: &crate::resources::request::query::QueryParams) -> ApiResul
 
 /// Commits objects that this server has built.
 async fn commit(context: &RequestContext, items: Vec<GeneratedItem>) -> ApiResult<Tree> {
-    item::check_count(items.len())?;
-
     let texts = items
         .iter()
         .map(|built| built.item.map(|object| object.to_string().into()))
@@ -137,10 +137,11 @@ async fn run(
 ) -> ApiResult<Tree> {
     let bodies = &context.server.bodies;
     let dry_run = is_dry_run(&context.query)?;
+    let is_generated = steps.iter().all(|step| step.links.is_some());
 
     for _ in 0..ATTEMPTS_MAX {
         let mut staging = TransactionStaging::new(linearizable(context).await?, dry_run);
-        staging.keeps_managers = steps.iter().all(|step| step.links.is_some());
+        staging.keeps_managers = is_generated;
         let staging = Arc::new(staging);
         let mut staged_bytes = 0;
 
@@ -149,7 +150,7 @@ async fn run(
             staging.pin(step.key.clone());
             staged_bytes += step.written_bytes(&staging);
 
-            if staged_bytes > STAGED_BYTES_MAX {
+            if staged_bytes > STAGED_BYTES_MAX && !is_generated {
                 let text = format!(
                     "nothing was changed: the objects have more than {STAGED_BYTES_MAX} bytes; split the transaction"
                 );
@@ -157,7 +158,8 @@ async fn run(
                 return Err(ApiError::TooLarge(text));
             }
 
-            bodies.count(&mut share, body_bytes + staged_bytes)?;
+            // The scan that has found generated items has counted them against a larger limit.
+            bodies.count(&mut share, body_bytes + staged_bytes.min(STAGED_BYTES_MAX))?;
             bodies.admit(&mut share, 0).await?;
 
             // Staging waits for nothing, and thousands of items must not keep the thread.
@@ -171,8 +173,20 @@ async fn run(
             return Ok(report(steps, &staging, &[], None));
         }
 
-        if let ProposalOutcome::Applied(entries, last) = propose(context, preconditions, operations).await? {
-            return Ok(report(steps, &staging, &entries, Some(last.0)));
+        let copy = is_generated.then(|| (preconditions.clone(), operations.clone()));
+
+        match (propose(context, preconditions, operations).await, copy) {
+            (Ok(ProposalOutcome::Applied(entries, last)), _) => {
+                let revisions = last.0 + 1 - entries.len() as u64..=last.0;
+                return Ok(report(steps, &staging, &entries, Some(revisions)));
+            }
+            (Ok(ProposalOutcome::Refused(_)), _) => {}
+            (Err(ApiError::TooLarge(_)), Some(writes)) => {
+                if let Some(report) = Box::pin(large::commit(context, steps, &staging, writes)).await? {
+                    return Ok(report);
+                }
+            }
+            (Err(error), _) => return Err(error),
         }
     }
 
@@ -190,7 +204,7 @@ fn report(
     steps: &[ResolvedItem],
     staging: &TransactionStaging,
     written: &[Arc<Entry>],
-    last: Option<u64>,
+    range: Option<RangeInclusive<u64>>,
 ) -> Tree {
     let staged = staging.view();
 
@@ -218,7 +232,7 @@ fn report(
         })
     };
 
-    let first = last.map(|last| last + 1 - written.len() as u64);
+    let (first, last) = range.map(RangeInclusive::into_inner).unzip();
     json!({"firstRevision": first, "lastRevision": last, "items": steps.iter().map(item).collect::<Tree>()})
 }
 
@@ -373,7 +387,7 @@ impl ResolvedItem {
         let code = reply.status();
 
         if code.is_success() {
-            return Ok(());
+            return self.keep_finished(context, staging);
         }
 
         let body = reply
@@ -397,6 +411,42 @@ impl ResolvedItem {
         ));
 
         Err(ApiError::Refused(Box::new(status)))
+    }
+
+    /// Gives an undeleted Job or pod the status that its creation has dropped, so that it does not run again. The rules leave a
+    /// status only to one that had finished. It comes from the history, so the user needs no permission to write it.
+    fn keep_finished(&self, context: &RequestContext, staging: &TransactionStaging) -> ApiResult<()> {
+        let is_undeleted = self.links.is_some() && matches!(self.item, TransactionItem::Create(_));
+
+        if !is_undeleted || !["jobs.batch", "pods"].contains(&&*self.key.resource) {
+            return Ok(());
+        }
+
+        let lost = || ApiError::Internal(format!("cannot keep the status of {}", self.name()));
+        let earlier: Tree = serde_json::from_slice(self.item.object()).map_err(|_| lost())?;
+
+        if earlier["status"].is_null() {
+            return Ok(());
+        }
+
+        let codec = &context.server.codec;
+        let created = staging.view().get(&self.key).ok_or_else(lost)?;
+        let mut object = codec.stored_tree(&created.object)?;
+        tree::carry_over(&mut object, &earlier, "status");
+
+        let transaction = Transaction {
+            operations: vec![WriteOperation::Put(codec.object(
+                &self.kind,
+                self.key.clone(),
+                &object,
+            )?)],
+            ..Transaction::default()
+        };
+
+        match staging.stage(transaction) {
+            CommandOutcome::Applied { .. } => Ok(()),
+            CommandOutcome::Refused { .. } => Err(lost()),
+        }
     }
 
     fn request(&self, context: &RequestContext, object: &Bytes) -> Result<Request<Body>, http::Error> {

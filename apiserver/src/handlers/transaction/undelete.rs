@@ -1,5 +1,5 @@
 //! Creates a deleted object again, or a deleted namespace with its contents, as it was before its deletion began. The
-//! objects are new ones, which the user creates in one transaction; their controllers create the dependents again. This
+//! objects are new ones, which the user creates together; their controllers create the dependents again. This
 //! module finds the objects and orders them, and the crate `restoration` decides how they come back.
 
 use super::claims::{self, DeletedClaim};
@@ -70,16 +70,21 @@ pub(crate) async fn undelete(context: &RequestContext) -> ApiResult<Tree> {
             revision,
             objects,
             volumes,
-            warnings,
+            mut warnings,
             parts,
             continues,
             ..
-        } = read(context).await?;
+        } = read(context)
+            .await
+            .map_err(|error| with_way_out(context, error))?;
 
         let continuing = continues.then(|| reach::continuing(context, revision));
 
         let error = match commit(continuing.as_ref().unwrap_or(context), objects).await {
             Ok(mut report) => {
+                let of_commit = tree::list_at(&report, "warnings").iter().filter_map(Tree::as_str);
+                warnings.extend(of_commit.map(str::to_owned));
+
                 report["revision"] = json!(revision.0);
                 report["warnings"] = json!(warnings);
                 report["plan"] = json!(parts);
@@ -99,6 +104,19 @@ pub(crate) async fn undelete(context: &RequestContext) -> ApiResult<Tree> {
         {
             return Err(error);
         }
+    }
+}
+
+/// A restore has no limit for its memory, because only an administrator can ask for one.
+fn with_way_out(context: &RequestContext, error: ApiError) -> ApiError {
+    match error {
+        ApiError::TooLarge(text) if context.query.text("resource") == "namespaces" => {
+            let command = command_line!("kontiki restore -n {} --at TIME", context.query.text("name"));
+            ApiError::TooLarge(format!(
+                "{text}; an administrator brings all of it back with: {command}"
+            ))
+        }
+        error => error,
     }
 }
 

@@ -11,7 +11,7 @@
 //!
 //! - [`objects`] reads the objects of one view as trees, and [`node_ports`] finds the ports in use.
 //! - [`managed`] writes the managedFields of objects that the server updates on its own.
-//! - [`staging`] collects the writes of several requests into one transaction.
+//! - [`staging`] collects the writes of several requests into one transaction, and `journals` serves those that need several.
 //! - [`locks`] queues writers whose preconditions have failed.
 //! - [`ages`] decides when a continue token expires.
 
@@ -20,6 +20,7 @@ pub(crate) mod codec;
 pub(crate) mod depth;
 pub(crate) mod empties;
 pub(crate) mod exact;
+mod journals;
 mod layout;
 pub(crate) mod locks;
 pub(crate) mod managed;

@@ -10,6 +10,7 @@ mod expiry;
 mod flow_objects;
 mod flow_table;
 mod identity_lease;
+mod journals;
 mod memory;
 mod objects;
 mod repair;
@@ -46,6 +47,7 @@ pub(crate) fn start(server: &Arc<ApiServerState>) {
     spawn(server, "server-lease", identity_lease::run);
     spawn(server, "flow-objects", flow_objects::run);
     spawn(server, "address-repair", repair::run);
+    spawn(server, "journals", journals::run);
     spawn(server, "resets", resets::run);
     spawn(server, "audit-webhook", send_audit);
 

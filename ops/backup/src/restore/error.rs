@@ -25,7 +25,7 @@ pub enum RestoreError {
         /// The cause.
         failure: Failure,
     },
-    /// A restore of several transactions has ended between two of them.
+    /// A restore of several transactions was cancelled between two of them, or has lost its namespace.
     Incomplete {
         /// The number of objects that are written.
         objects: usize,

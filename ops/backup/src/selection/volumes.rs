@@ -21,6 +21,7 @@ use crate::server_history::ServerHistory;
 
 pub(super) const CLAIMS: &str = "persistentvolumeclaims";
 pub(super) const VOLUMES: &str = "persistentvolumes";
+const SETS: &str = "statefulsets.apps";
 /// The next step for a claim that has lost its volume.
 const ANEW: &str = "delete the claim and its pods, and create it again; a StatefulSet does that by itself";
 /// The same if the volume has backups.
@@ -40,7 +41,7 @@ enum ClaimRepair {
 pub(super) fn with_claims(mut keys: BTreeSet<Key>, states: RestoreStates<'_>) -> BTreeSet<Key> {
     let set = keys
         .first()
-        .filter(|key| keys.len() == 1 && &*key.resource == "statefulsets.apps")
+        .filter(|key| keys.len() == 1 && &*key.resource == SETS)
         .cloned();
 
     let Some(key) = set else { return keys };
@@ -199,15 +200,7 @@ impl SelectionPlan {
             [now, then].map(|view| view.entry(&volume).map(AsRef::as_ref));
 
         match (need, present) {
-            (ClaimRepair::Rescue, Some(entry)) => {
-                self.transaction
-                    .preconditions
-                    .push(Precondition::AtRevision(volume, entry.revision));
-
-                self.transaction
-                    .operations
-                    .push(WriteOperation::Put(entry.object.clone()));
-            }
+            (ClaimRepair::Rescue, Some(entry)) => self.rewrite(entry),
             (ClaimRepair::Volume, _) if after != *was => {
                 self.rewritten
                     .insert(volume, ObjectDecision::Write(Some(after.clone())));
@@ -225,6 +218,41 @@ impl SelectionPlan {
 
         self.returning.insert(key.clone(), after);
         Ok(())
+    }
+
+    /// Writes the claims of each StatefulSet that changes or goes once more, as they are. Its controller may be about to give
+    /// them an owner that takes them along, and that update then fails with a conflict.
+    pub(super) fn outdate_claim_updates(&mut self, states: RestoreStates<'_>) {
+        let operations = self.transaction.operations.iter();
+        let mut written: BTreeSet<Key> = operations.map(|one| one.key().clone()).collect();
+        let sets: Vec<Key> = written
+            .iter()
+            .filter(|key| &*key.resource == SETS)
+            .cloned()
+            .collect();
+
+        for key in sets {
+            let Some(set) = tree(states, states.now, &key) else {
+                continue;
+            };
+
+            for claim in states.now.list(CLAIMS, Some(&key.namespace), None) {
+                let key = &claim.object.key;
+
+                if restoration::is_claim_of(&set, &key.name) && written.insert(key.clone()) {
+                    self.rewrite(claim);
+                }
+            }
+        }
+    }
+
+    /// Gives an object a new revision, and no other content.
+    fn rewrite(&mut self, entry: &Entry) {
+        let unchanged = Precondition::AtRevision(entry.object.key.clone(), entry.revision);
+        self.transaction.preconditions.push(unchanged);
+        self.transaction
+            .operations
+            .push(WriteOperation::Put(entry.object.clone()));
     }
 
     /// Adds the volumes to the decisions, and gives their claims the sizes that they have by now.

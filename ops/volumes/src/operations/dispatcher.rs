@@ -23,7 +23,7 @@ use super::record::{
     DataOffer, DatasetDisposal, DatasetPlacement, LeftoverDataset, OperationPhase, OperationRecord,
     StoredOperation,
 };
-use super::{executor, transfer};
+use super::{executor, restore, transfer};
 use crate::backups::{self, BackupSize};
 
 /// An attempt without a sign of life for this time is given up.
@@ -199,7 +199,7 @@ impl Dispatcher {
         let unchanged = self.known[id].since.elapsed();
 
         if record.phase.is_running() {
-            if unchanged >= SILENCE_MAX {
+            if unchanged >= SILENCE_MAX && !restore::is_in_journal(objects, id) {
                 self.give_up(objects, operation, "its server gives no sign of life", Some(term));
             }
 

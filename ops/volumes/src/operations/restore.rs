@@ -4,7 +4,7 @@
 //! 2. The crate `kontiki-backup` loads the earlier state, and plans the objects.
 //! 3. The claims are made ready, and each group of them gets a record.
 //! 4. One transaction writes the objects and these records, and ends the first record. If the objects need several
-//!    transactions, that is the last one.
+//!    transactions, a journal has all of these writes, and any server completes it.
 //!
 //! So the objects are never restored unless the operations on their data exist, which any server continues. A restore that is
 //! interrupted before step 4 is not continued: it would replace objects at a time that no user has chosen.
@@ -36,6 +36,7 @@ use tokio::task::JoinSet;
 
 pub use self::claims::{ClaimPreparation, delete_new_claim, failure_code};
 pub use self::of_objects::OF_OBJECTS;
+pub(super) use self::of_objects::is_in_journal;
 use super::environment::OperationEnv as _;
 use super::foreign_password;
 use super::live::LiveOperationEnv;

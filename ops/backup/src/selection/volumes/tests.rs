@@ -776,3 +776,25 @@ fn the_name_of_an_image_goes_back_with_its_namespace() {
         );
     }
 }
+
+/// The controller had read the later set, and its update of the claim arrived after the restore.
+#[test]
+fn the_claims_of_a_set_that_goes_get_a_new_revision() {
+    let spec = json!({"volumeClaimTemplates": [{"metadata": {"name": "data"}}]});
+    let set = (
+        Key::new(SETS, "shop", "db"),
+        json!({"metadata": {"name": "db", "uid": "later"}, "spec": spec}),
+    );
+    let unbound = |name: &str| (Key::new(CLAIMS, "shop", name), json!({"metadata": {"uid": name}}));
+
+    let then = [namespace("s"), unbound("data-db-0"), unbound("other")];
+    let now = [&then[..], &[set]].concat();
+    let plan = plan(&shop(false), &then, &now).unwrap();
+
+    let operations = plan.transaction.operations.iter();
+    assert_eq!(
+        operations.map(|one| &*one.key().name).collect::<Vec<_>>(),
+        ["db", "data-db-0"]
+    );
+    assert_eq!(plan.effects.len(), 1);
+}

@@ -2,6 +2,7 @@
 //!
 //! The record of the objects has no claims. It is running from the start and names no server, so no dispatcher executes it. If
 //! the server of the restore stops its signs of life, the leader ends it as it ends any silent attempt, also in an earlier version.
+//! While a journal has the objects, that shows the progress instead, and its last part ends this record.
 //!
 //! If deleted claims come back, the revision that undoes the restore is known only after the transaction. The records of the
 //! volumes are then written as running too, and released with that revision. After a crash, the leader releases them without it.
@@ -9,12 +10,12 @@
 use command::failure::{Failure, FailureCode};
 use jiff::Timestamp;
 use json_tree::Value;
-use kontiki_backup::restore::ServerRestoreRequest;
+use kontiki_backup::restore::{ServerRestoreRequest, journal_name};
 use values::command_line;
 
 use crate::operations::objects::{CONFIG_MAPS, ConditionalWrite, ObjectLookup};
 use crate::operations::record::{
-    OperationPhase, OperationRecord, OperationRequest, RestoreParams, StoredOperation,
+    NAMESPACE, OperationPhase, OperationRecord, OperationRequest, RestoreParams, StoredOperation,
 };
 
 /// The end of the id of the record of the objects. Those of the volumes count from 1.
@@ -205,6 +206,13 @@ pub(super) fn fail(
     vec![operation.write(ended, now)]
 }
 
+/// Whether a journal is about to end the operation with this id. A write of its record would keep it from that.
+pub(in crate::operations) fn is_in_journal(objects: &dyn ObjectLookup, operation: &str) -> bool {
+    let name = operation.strip_suffix(OF_OBJECTS).map(journal_name);
+    name.is_some_and(|name| objects.get(CONFIG_MAPS, NAMESPACE, &name).is_some())
+}
+
 fn unfinished(objects: &dyn ObjectLookup, id: &str) -> Option<StoredOperation> {
-    StoredOperation::read(objects, &format!("{id}{OF_OBJECTS}")).filter(|one| one.record.phase.is_running())
+    StoredOperation::read(objects, &format!("{id}{OF_OBJECTS}"))
+        .filter(|one| one.record.phase.is_running() && !is_in_journal(objects, &one.id))
 }
