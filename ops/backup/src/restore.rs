@@ -29,6 +29,7 @@ pub use self::error::RestoreError;
 use self::foreign::ForeignState;
 use crate::earlier::{EarlierSearch, EarlierState};
 use crate::images::ImageKey;
+use crate::keys::BackupKeyring;
 use crate::progress::ProgressSink;
 use crate::schedule::{BackupRunner, BackupSchedule};
 use crate::selection::{
@@ -73,11 +74,12 @@ impl<'a> ObjectRestore<'a> {
 
         let search = EarlierSearch {
             from: request.from.as_deref(),
-            default: default.as_deref(),
+            default: default.as_deref().or(backups.local_directory.as_deref()),
             at: request.at,
             selection: &selection,
             other_cluster: None,
             lineage: backups.last_step().backup.and_then(|backup| backup.history),
+            keys: &Arc::new(BackupKeyring::new(&keyring)),
             progress,
         };
 
@@ -252,6 +254,7 @@ impl<'a> ObjectRestore<'a> {
             foreign.complete(&mut plan, &self.selection, states.now);
         }
 
+        plan.warnings.extend(self.earlier.warning.clone());
         Ok(plan)
     }
 

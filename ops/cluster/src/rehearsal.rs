@@ -19,6 +19,7 @@ use std::sync::Arc;
 use access::pki::{CertificateAuthority, JoinToken};
 use access::seal::{Keyring, OsRandom};
 use api_objects::images::PushedImageRecord;
+use api_objects::settings::unstored_earlier_defaults;
 use api_objects::tree::{remove, set};
 use apiserver::stored;
 use apiserver::transfer::StorageConverter;
@@ -46,6 +47,8 @@ pub struct OriginalCluster<'a> {
     pub time: Timestamp,
     /// Without its keys, the copy lacks all encrypted objects.
     pub keyring: Option<&'a Keyring>,
+    /// Whether it had [`raft_store::Feature::UniformDefaults`], as every copy has.
+    pub has_uniform_defaults: bool,
 }
 
 /// What becomes of the built-in volumes.
@@ -127,6 +130,7 @@ impl ClusterCopy {
         })?;
 
         set(&mut namespace, "metadata.uid", after.as_str());
+        namespace["metadata"]["annotations"][api_objects::rehearsal::COPIED_FROM] = before.as_str().into();
         edits.insert(Key::new("namespaces", "", "kube-system"), Some(namespace));
         let mark = format!("{before} at {:.0}", original.time);
 
@@ -306,6 +310,14 @@ fn marked_settings(original: OriginalCluster<'_>, mark: String) -> Value {
         remove(&mut settings["data"], name);
     }
 
+    if !original.has_uniform_defaults {
+        for (name, value) in unstored_earlier_defaults(&settings["data"]) {
+            settings["data"][name] = value.into();
+        }
+    }
+
+    // The original may have been a copy itself.
+    remove(&mut settings["data"], "copy-egress");
     settings["data"][api_objects::rehearsal::SETTING] = mark.into();
     settings
 }
