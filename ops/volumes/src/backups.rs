@@ -7,6 +7,7 @@
 //! | Modules | Responsibility |
 //! |---|---|
 //! | `repository`, `password`, `tags` | the files of the repositories, the Secret that opens them, and what a snapshot says about itself |
+//! | `locking` | keeps backups and removals apart |
 //! | `size` | the room that a restore needs |
 //! | `share`, `original` | the room that a namespace gets in a destination, and the destination that a former copy must not use |
 //! | `cache` | the files of a bucket that each backup reads |
@@ -20,6 +21,7 @@ mod cache;
 mod cleanup;
 mod completeness;
 mod coverage;
+mod locking;
 mod metrics;
 mod omissions;
 mod original;
