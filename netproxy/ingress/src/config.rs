@@ -110,6 +110,9 @@ pub struct SharedHost {
     /// Whether another namespace has the host.
     #[serde(skip_serializing_if = "is_default")]
     pub is_contested: bool,
+    /// Whether an Ingress of that namespace admits this one.
+    #[serde(skip_serializing_if = "is_default")]
+    pub is_admitted: bool,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]

@@ -3,7 +3,7 @@
 mod class;
 mod closed;
 mod neighbours;
-mod ownership;
+pub(super) mod ownership;
 mod paths;
 mod rules;
 

@@ -13,6 +13,7 @@ use netproxy::views::UntypedObject;
 
 use super::attach;
 use super::context::{PlanContext, PlanInputKind};
+use super::ingresses::ownership;
 use super::plan::{self, PlanProblem};
 use crate::config::{CertificateConfig, CompiledConfig, EVERY_HOST, ListenerConfig, SharedHost};
 
@@ -48,12 +49,16 @@ pub fn claim<'a>(
         }
 
         for host in hosts {
-            let rival = context.rival(host, &object.metadata.namespace);
+            let namespace = &object.metadata.namespace;
+            let rival = context.rival(host, namespace);
+            let owner = rival.filter(|rival| context.claims.yields(&name, host, rival));
 
             claims.push(SharedHost {
                 entrance: entrance.to_owned(),
                 host: host.to_owned(),
-                is_contested: rival.is_some_and(|rival| context.claims.yields(&name, host, rival)),
+                is_contested: owner.is_some(),
+                is_admitted: owner
+                    .is_some_and(|owner| ownership::admits(context, (&owner.by.namespace, namespace), host)),
             });
         }
     }
@@ -85,7 +90,11 @@ pub fn warnings(
 ) -> Vec<PlanProblem> {
     let mut warnings = Vec::new();
 
-    for SharedHost { entrance, host, .. } in config.shared_hosts.iter().filter(|claim| claim.is_contested) {
+    for SharedHost { entrance, host, .. } in config
+        .shared_hosts
+        .iter()
+        .filter(|claim| claim.is_contested && !claim.is_admitted)
+    {
         let Some(rival) = context.rival(host, config.namespace()) else {
             continue;
         };

@@ -64,7 +64,7 @@ pub fn holds_of(config: &CompiledConfig) -> BTreeSet<(String, HostHold)> {
     };
 
     for claim in &config.shared_hosts {
-        let kind = if claim.is_contested {
+        let kind = if claim.is_contested && !claim.is_admitted {
             HoldKind::Remainder
         } else {
             HoldKind::Held

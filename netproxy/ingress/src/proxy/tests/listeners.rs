@@ -121,6 +121,13 @@ async fn a_host_on_the_shared_ports_belongs_to_one_namespace() {
         );
     }
 
+    let admitting = "ssl-redirect=false; kontiki.local/share-hosts-with=b";
+    cluster.ingress("a/i", "x.example/shop to web with tls", admitting);
+    cluster
+        .check(&[("/shop", "from a/web"), ("/other", "from b/web")])
+        .await;
+    cluster.ingress("a/i", "x.example/shop to web with tls", "ssl-redirect=false");
+
     // The site moves to the Gateway of the other namespace. Its routes still cannot take requests from the Ingress.
     route(&mut cluster, "a/moved", "Gateway b/g", "x.example/shop to next");
     cluster.check(&[("/shop", "from a/web"), ("/other", "404")]).await;
