@@ -314,6 +314,7 @@ const EDGES: [(&str, &[&str]); 47] = [
             "command",
             "controllers",
             "durable",
+            "ingress",
             "json-tree",
             "k8s",
             "kinds",

@@ -150,6 +150,7 @@ impl ImportedCluster {
         inspection::of_encryption(survey, &cluster, &request.encryption, findings);
         let server_flags = flags::report(survey, findings);
         let is_k3s = survey.distribution == Some("k3s");
+        objects.review_ingresses(&settings)?;
         let resources = objects.counts.clone();
         let front_proxy = request.pki.as_ref().and_then(SourcePki::front_proxy_secret);
         let (state, settings, findings) = objects.finish(revision, settings, front_proxy)?;

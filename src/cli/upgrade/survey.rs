@@ -1,8 +1,11 @@
 //! `kontiki upgrade plan`: collects the facts with requests that every version of a server answers, and prints the plan.
 
+use std::collections::BTreeSet;
+
 use api_objects::volume_operations::{LABEL, OperationSummary};
 use apiserver::VersionSupport;
 use command::failure::{Failure, FailureCode};
+use ingress::IngressPredecessor;
 use json_tree::{Value, json};
 use kontiki_backup::request::{BackupReport, BackupRequest};
 use kontiki_cluster::skew::can_follow;
@@ -110,18 +113,77 @@ pub(super) async fn operations(api: &UserClient) -> Option<HostFinding> {
 }
 
 async fn earlier_cluster(api: &UserClient) -> Result<EarlierCluster, Failure> {
-    let list = async |path: &str| Ok::<_, Failure>(items(&api.get(path, &[]).await?["items"]).to_vec());
     let (_, settings) = crate::cli::settings::stored(api).await?;
 
-    Ok(EarlierCluster {
+    let mut cluster = EarlierCluster {
         settings: settings["data"].clone(),
-        nodes: list("/api/v1/nodes").await?,
-        claims: list("/api/v1/persistentvolumeclaims").await?,
-        volumes: list("/api/v1/persistentvolumes").await?,
-        storage_classes: list("/apis/storage.k8s.io/v1/storageclasses").await?,
-        ingresses: list("/apis/networking.k8s.io/v1/ingresses").await?,
-        ingress_classes: list("/apis/networking.k8s.io/v1/ingressclasses").await?,
-    })
+        nodes: list(api, "/api/v1/nodes").await?,
+        claims: list(api, "/api/v1/persistentvolumeclaims").await?,
+        volumes: list(api, "/api/v1/persistentvolumes").await?,
+        storage_classes: list(api, "/apis/storage.k8s.io/v1/storageclasses").await?,
+        ingresses: list(api, "/apis/networking.k8s.io/v1/ingresses").await?,
+        ingress_classes: list(api, "/apis/networking.k8s.io/v1/ingressclasses").await?,
+        ingress_changes: Vec::new(),
+    };
+
+    if !cluster.ingresses.is_empty() {
+        cluster.ingress_changes = ingress_changes(api, &cluster, settings).await?;
+    }
+
+    Ok(cluster)
+}
+
+async fn ingress_changes(
+    api: &UserClient,
+    cluster: &EarlierCluster,
+    settings: Value,
+) -> Result<Vec<(String, String)>, Failure> {
+    let mut objects = vec![settings];
+    objects.extend(cluster.ingresses.iter().chain(&cluster.ingress_classes).cloned());
+    objects.extend(list(api, "/api/v1/services").await?);
+
+    let namespaces: BTreeSet<&str> = cluster
+        .ingresses
+        .iter()
+        .map(|ingress| text(&ingress["metadata"]["namespace"]))
+        .collect();
+
+    for namespace in namespaces {
+        objects.extend(list(api, &format!("/api/v1/namespaces/{namespace}/secrets")).await?);
+    }
+
+    let predecessor = IngressPredecessor::Kontiki {
+        applies_annotations: cluster.behaves_as_now("ingress-annotations"),
+        shares_hosts: !cluster.behaves_as_now("ingress-shared-hosts"),
+    };
+
+    let changes = ingress::review(&objects, predecessor).changes.into_iter();
+    Ok(changes
+        .map(|(key, sentence)| (key.to_string(), sentence))
+        .collect())
+}
+
+/// The items of a list, each with its kind.
+async fn list(api: &UserClient, path: &str) -> Result<Vec<Value>, Failure> {
+    let mut objects = Vec::new();
+    let mut resume = String::new();
+
+    loop {
+        let page = api.get(path, &[("limit", "500"), ("continue", &resume)]).await?;
+        let kind = text(&page["kind"]).trim_end_matches("List");
+
+        for item in items(&page["items"]) {
+            let mut object = item.clone();
+            object["kind"] = kind.into();
+            objects.push(object);
+        }
+
+        text(&page["metadata"]["continue"]).clone_into(&mut resume);
+
+        if resume.is_empty() {
+            return Ok(objects);
+        }
+    }
 }
 
 async fn versions(api: &UserClient, facts: &mut UpgradeFacts) -> Result<(), Failure> {

@@ -12,6 +12,11 @@ cat tls/other-ca.crt >>tls/client-ca.crt
 echo '{"apiVersion": "audit.k8s.io/v1", "kind": "Policy", "rules": [{"level": "Request", "verbs": ["delete"]}]}' >'audit policy'
 echo '{"apiVersion": "apiserver.config.k8s.io/v1", "kind": "AdmissionConfiguration", "plugins": [{"name": "PodSecurity", "configuration":
     {"apiVersion": "pod-security.admission.config.k8s.io/v1", "kind": "PodSecurityConfiguration", "defaults": {"enforce": "restricted"}}}]}' >admission
+# ingress NAMESPACE/NAME HOST [METADATA]: a line for `datastore`.
+ingress() {
+    echo "ingress $1 networking.k8s.io/v1 Ingress" '{"metadata": {'"${3:-}"'}, "spec": {"rules": [{"host": "'"$2"'", "http": {"paths":' \
+        '[{"path": "/'"${1#*/}"'", "pathType": "Prefix", "backend": {"service": {"name": "web", "port": {"number": 80}}}}]}}]}}'
+}
 held() { echo '"metadata": {"finalizers": ['"$1"']}'; }
 datastore '["server", "--kube-apiserver-arg", "--audit-policy-file=audit policy", "--kube-apiserver-arg", "audit-log-path=audit.log",
     "--kube-apiserver-arg", "admission-control-config-file=admission", "--kube-apiserver-arg", "service-account-issuer=https://old"]' <<END
@@ -23,6 +28,9 @@ $(balancer default/leaving 8 81 '"deletionTimestamp": "2025-01-02T00:00:00Z", "d
 $(balancer default/classy 9 82 '' '"loadBalancerClass": "example.com/own"')
 $(service kube-system/kube-dns 10 53 '"labels": {"k8s-app": "kube-dns"}')
 $(workload Deployment coredns)
+$(ingress default/shop shop.example)
+$(ingress kube-system/guest shop.example '"creationTimestamp": "2025-02-01T00:00:00Z"')
+$(ingress default/login login.example '"annotations": {"traefik.ingress.kubernetes.io/router.middlewares": "default-auth@kubernetescrd"}')
 $(definition helmcharts helm.cattle.io HelmChart)
 $(definition etcdsnapshotfiles k3s.cattle.io ETCDSnapshotFile)
 $(definition carts example.com Cart false)
@@ -44,6 +52,11 @@ shows '*export KUBECONFIG*' cat log
 promise FLAG_WITH_COUNTERPART 'does not carry over by itself: pass' --anonymous-auth=false
 shows 401 answer
 shows '*violates PodSecurity*' kubectl run root --image busybox --dry-run=server
+
+has ecdsa-tokens=false extend-token-expiration=true
+promise INGRESS_CHANGES 'serves one of these' router.middlewares ingresses/default/login
+promise INGRESS_CHANGES 'serves one of these' share-hosts-with=kube-system ingresses/default/shop
+shows kube-system field ingress/shop '.metadata.annotations.kontiki\.local/share-hosts-with'
 
 promise TWO_AUTHORITIES 'Both CAs are trusted'
 shows 200 answer --cert old.crt --key old.key

@@ -131,10 +131,7 @@ promise INGRESS_CONTROLLER 'delete it with its Service, and change the class'
 kubectl -n kube-system delete deployment/traefik service/traefik --timeout 120s >/dev/null
 kubectl -n kube-system patch ingress/shop ingress/closed -p 'spec: {ingressClassName: kontiki}' >/dev/null
 shows kept fetch -H 'Host: shop' "$ADDRESS"
-promise ANNOTATIONS 'ignores the annotations of other controllers' ingresses/kube-system/closed
-shows kept fetch -H 'Host: closed' "$ADDRESS"
-promise ANNOTATIONS 'It applies the common ones'
-follow ANNOTATIONS
+promise ANNOTATIONS 'applies the common annotations' ingresses/kube-system/closed
 shows 403 fetch -H 'Host: closed' -o /dev/null -w '%{http_code}' "$ADDRESS"
 
 promise BALANCING_NODES 'Exclude a node'

@@ -32,6 +32,8 @@ pub struct EarlierCluster {
     pub ingresses: Vec<Value>,
     /// All IngressClasses.
     pub ingress_classes: Vec<Value>,
+    /// `NAMESPACE/NAME` of each Ingress that will be served differently, with a sentence that says how.
+    pub ingress_changes: Vec<(String, String)>,
 }
 
 impl EarlierCluster {
@@ -43,6 +45,16 @@ impl EarlierCluster {
         findings.extend(self.of_sizes());
         findings.extend(self.of_volume_backups().filter(|_| has_schedule));
         findings.extend(self.of_k3s_classes());
+
+        for (name, sentence) in &self.ingress_changes {
+            let message = line(&format!("Ingress {name}: {sentence}"));
+            findings.push(HostFinding::warn(
+                CHECK,
+                message,
+                "if that is not what it should do, change it first",
+            ));
+        }
+
         findings
     }
 
@@ -198,7 +210,7 @@ impl EarlierCluster {
     }
 
     /// Whether a removed setting has the value that always holds now.
-    fn behaves_as_now(&self, setting: &str) -> bool {
+    pub fn behaves_as_now(&self, setting: &str) -> bool {
         let removed = RemovedSetting::named(setting).expect("the setting was removed");
 
         self.settings[setting].as_str().map(str::trim) == Some(removed.value)
@@ -264,7 +276,7 @@ mod tests {
             ingresses: vec![
                 json!({"metadata": {"namespace": "shop", "name": "web"}, "spec": {"ingressClassName": "traefik"}}),
             ],
-            ingress_classes: Vec::new(),
+            ..EarlierCluster::default()
         }
     }
 

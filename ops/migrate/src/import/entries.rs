@@ -136,9 +136,9 @@ entries! {
     CLASSES Action "classes" "These classes get no new volumes. Use the name of a CSI driver as the provisioner."
     PRESERVED_FIELDS Action "APIs" "These definitions have spec.preserveUnknownFields from before 1.16, and an update of their \
         objects may drop the fields that the schema lacks. Use x-kubernetes-preserve-unknown-fields in the schema."
-    ANNOTATIONS Action "annotations" "Kontiki's ingress ignores the annotations of other controllers, also those for \
-        authentication. It applies the common ones of ingress-nginx after `kontiki config set ingress-annotations=apply`. To \
-        keep your controller, start all hosts with --disable ingress."
+    ANNOTATIONS Action "annotations" "Kontiki's ingress applies the common annotations of ingress-nginx, and closes an Ingress \
+        with one that it cannot apply. To keep your controller, start all hosts with --disable ingress."
+    INGRESS_CHANGES Action "Ingresses" "Once Kontiki's ingress serves one of these: {}."
 
     // Add-ons.
     CORE_DNS Note "CoreDNS" "It keeps running for the old nodes. Nodes of Kontiki answer at the same address themselves, and do \

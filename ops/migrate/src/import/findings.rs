@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-use super::entries::{FindingTemplate, ImportSeverity};
+use super::entries::{FindingTemplate, INGRESS_CHANGES, ImportSeverity};
 
-/// The number of objects that a finding names.
+/// The number of objects that a finding names. Each Ingress that changes is named, because its owner has to check it.
 const NAMED_MAX: usize = 5;
 
 /// Something that does not carry over from the source.
@@ -35,7 +35,8 @@ impl ImportFindings {
     pub(super) fn add(&mut self, entry: FindingTemplate, values: &[&str], object: Option<&str>) {
         let (count, objects) = self.0.entry((entry, entry.text(values))).or_default();
         *count += usize::from(object.is_some());
-        objects.extend(object.filter(|_| *count <= NAMED_MAX).map(str::to_owned));
+        let is_named = *count <= NAMED_MAX || entry == INGRESS_CHANGES;
+        objects.extend(object.filter(|_| is_named).map(str::to_owned));
     }
 
     /// The most serious ones first.

@@ -10,14 +10,15 @@ use access::seal::Keyring;
 use api_objects::tree::{at, remove, str_at};
 use apiserver::transfer::{DecodedObject, StorageConverter, TransferError};
 use command::failure::{Failure, FailureCode, FailureContext};
+use ingress::IngressPredecessor;
 use json_tree::{Value, json};
 use raft_store::backup::FrozenState;
 use raft_store::{Entry, Key, Revision, StoredObject};
 use restoration::{ObjectDecision, RestorationWarning, StateAtRevision};
 
 use super::entries::{
-    MISPLACED, NEW_TOKENS, OBJECTS_AFFECTED, OBJECTS_LOST, OLD_VERSION, UNKNOWN_FIELD, UNREADABLE,
-    UNREADABLE_EVENTS, UNSERVED, WILDCARD,
+    INGRESS_CHANGES, MISPLACED, NEW_TOKENS, OBJECTS_AFFECTED, OBJECTS_LOST, OLD_VERSION, UNKNOWN_FIELD,
+    UNREADABLE, UNREADABLE_EVENTS, UNSERVED, WILDCARD,
 };
 use super::findings::{ImportFinding, ImportFindings};
 use super::survey::SourceSurvey;
@@ -29,6 +30,8 @@ use crate::etcd::encryption::EncryptionConfiguration;
 const REVISION_GAP: u64 = 1_000_000_000;
 /// Clients parse revisions as signed numbers of 64 bits, and the cluster needs room above those of the source.
 const REVISION_MAX: u64 = 1 << 62;
+
+const INGRESSES: &str = "ingresses.networking.k8s.io";
 
 /// The settings of the running cluster, by their names.
 type ImportedSettings = BTreeMap<String, String>;
@@ -165,6 +168,55 @@ impl ObjectCollector {
         Ok(())
     }
 
+    /// Reports the Ingresses that Kontiki will serve differently, and lets the namespaces that share a host go on sharing it.
+    pub(super) fn review_ingresses(&mut self, settings: &ImportedSettings) -> Result<(), Failure> {
+        let all = || {
+            self.entries
+                .iter()
+                .map(|entry| &entry.object)
+                .chain(&self.changed)
+        };
+
+        let namespaces: BTreeSet<&str> = all()
+            .filter(|object| &*object.key.resource == INGRESSES)
+            .map(|object| &*object.key.namespace)
+            .collect();
+
+        if namespaces.is_empty() {
+            return Ok(());
+        }
+
+        let is_needed = |object: &&StoredObject| match &*object.key.resource {
+            INGRESSES | "ingressclasses.networking.k8s.io" | "services" => true,
+            "secrets" => namespaces.contains(&*object.key.namespace),
+            _ => false,
+        };
+
+        let trees: Result<Vec<Value>, _> = all()
+            .filter(is_needed)
+            .map(|object| self.converter.tree(object))
+            .collect();
+        let mut trees = trees.step("cannot review the Ingresses")?;
+        trees.push(settings_object(settings));
+        let review = ingress::review(&trees, IngressPredecessor::OtherControllers);
+
+        for (ingress, sentence) in &review.changes {
+            let key = Key::new(INGRESSES, ingress.namespace.as_str(), ingress.name.as_str());
+
+            self.findings
+                .add(INGRESS_CHANGES, &[sentence], Some(&inspection::name(&key)));
+        }
+
+        for (ingress, namespaces) in &review.admissions {
+            let key = Key::new(INGRESSES, ingress.namespace.as_str(), ingress.name.as_str());
+
+            self.annotate(&key, ingress::SHARED_WITH, namespaces)
+                .step(&format!("cannot adapt {}", inspection::name(&key)))?;
+        }
+
+        Ok(())
+    }
+
     /// Adds the objects that Kontiki needs. Returns the state, its settings and the findings.
     pub(super) fn finish(
         mut self,
@@ -189,11 +241,7 @@ impl ObjectCollector {
             self.reseal().step("cannot encrypt the objects")?;
         }
 
-        let metadata = json!({"namespace": "kube-system", "name": apiserver::SETTINGS_NAME});
-
-        self.create(
-            json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": settings}),
-        )?;
+        self.create(settings_object(&settings))?;
 
         // A server would create it as the default class, which would then get the claims of the present one.
         let mut class = controllers::local_storage_class();
@@ -272,6 +320,26 @@ impl ObjectCollector {
             }
             None => self.changed.push(object),
         }
+    }
+
+    /// Changes an annotation of a collected object, which then gets a new revision.
+    fn annotate(&mut self, key: &Key, name: &str, value: &str) -> Result<(), TransferError> {
+        let mut all = self
+            .entries
+            .iter()
+            .map(|entry| &entry.object)
+            .chain(&self.changed);
+        let object = all.find(|object| object.key == *key).expect("it was collected");
+
+        let mut tree = self.converter.tree(object)?;
+        tree["metadata"]["annotations"][name] = value.into();
+        let decoded = self.converter.adopt(tree)?;
+        let annotated = self.converter.object(&decoded)?;
+
+        self.entries.retain(|entry| entry.object.key != *key);
+        self.changed.retain(|object| object.key != *key);
+        self.changed.push(annotated);
+        Ok(())
     }
 
     /// Whether the object describes the servers of the source, so that the new ones create their own.
@@ -360,6 +428,12 @@ impl ObjectCollector {
 
         Ok(())
     }
+}
+
+fn settings_object(settings: &ImportedSettings) -> Value {
+    let metadata = json!({"namespace": "kube-system", "name": apiserver::SETTINGS_NAME});
+
+    json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": settings})
 }
 
 /// Returns a random UUID of version 4.
