@@ -213,7 +213,7 @@ impl ConnectionFlags {
 
     /// Refuses to guess between the server on this host and another cluster that kubectl and `undelete` would use, so that a
     /// rehearsal on a copy does not hit the original. A command that only reads minds the kubeconfig only if KUBECONFIG names it.
-    pub(super) fn need_one_cluster(&self) -> Result<(), Failure> {
+    fn need_one_cluster(&self) -> Result<(), Failure> {
         let is_chosen = std::env::var_os("KUBECONFIG").is_some_and(|files| !files.is_empty());
 
         if !self.find_cluster || self.server.is_some() || (self.only_reads && !is_chosen) {

@@ -132,6 +132,17 @@ impl BackupState {
         }
     }
 
+    /// Refuses while a server of the cluster that has written this backup answers.
+    pub(super) fn need_stopped_servers(&self) -> Result<(), Failure> {
+        let object =
+            |resource, namespace, name| self.state.object(resource, namespace, name).unwrap_or_default();
+        let endpoints = object("endpoints", "default", "kubernetes");
+        let authorities = object("configmaps", "kube-system", "kube-root-ca.crt");
+        let pem = authorities["data"]["ca.crt"].as_str().unwrap_or_default();
+
+        command::process::run(kontiki_cluster::remains::need_stopped_servers(&endpoints, pem))
+    }
+
     /// What this state makes valid again or runs again, compared with the latest one.
     pub(super) fn revivals(&self, progress: &ProgressReporter) -> Vec<String> {
         let Some(keyring) = &self.keyring else {

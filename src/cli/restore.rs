@@ -99,10 +99,6 @@ fn object(text: &str) -> Result<(String, String), &'static str> {
 
 impl RestoreArgs {
     pub(super) fn run(self, progress: &ProgressReporter) -> Result<(), Failure> {
-        if !self.cluster {
-            self.connection.need_one_cluster()?;
-        }
-
         match (&self.from, &self.keys) {
             (Some(from), Some(keys)) if self.cluster => self.print(self.whole(from, keys, progress)?),
             _ if self.volumes => run(self.with_data(self.request()?, progress)),
@@ -273,6 +269,10 @@ impl RestoreArgs {
         }
 
         let source = BackupState::load(from, self.at, Some(keys), progress)?;
+
+        if !self.copy && !self.dry_run {
+            source.need_stopped_servers()?;
+        }
 
         let output = if self.copy {
             self.as_copy(&source, &dir)
