@@ -48,7 +48,7 @@ use std::path::{Path, PathBuf};
 /// The crates of this workspace that each crate may depend on. The missing entries are what the table is for: controllers,
 /// nodeagent and netproxy are ordinary clients of the API, and the state machine `mvcc` does not depend on the log. Only
 /// the binary depends on `ops/local` and `ops/migrate`, and no component depends on a crate in `ops/`.
-const EDGES: [(&str, &[&str]); 47] = [
+const EDGES: [(&str, &[&str]); 48] = [
     ("proto", &[]),
     ("lib/allocator", &[]),
     ("lib/api-objects", &["json-tree", "values"]),
@@ -89,6 +89,17 @@ const EDGES: [(&str, &[&str]); 47] = [
         &["json-tree", "api-objects", "cron", "kinds", "mvcc", "values"],
     ),
     (
+        "apiserver/journal",
+        &[
+            "access",
+            "api-objects",
+            "json-tree",
+            "mvcc",
+            "raft-store",
+            "restoration",
+        ],
+    ),
+    (
         "apiserver/access",
         &["cel-k8s", "durable", "json-tree", "k8s", "values"],
     ),
@@ -97,6 +108,7 @@ const EDGES: [(&str, &[&str]); 47] = [
         &[
             "dialer",
             "durable",
+            "journal",
             "json-tree",
             "api-objects",
             "cel-k8s",
@@ -186,6 +198,7 @@ const EDGES: [(&str, &[&str]); 47] = [
             "command",
             "dialer",
             "durable",
+            "journal",
             "json-tree",
             "raft-store",
             "restoration",
