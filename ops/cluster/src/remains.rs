@@ -1,6 +1,7 @@
 //! What is left of a cluster: the servers that still run, and the volumes that still have a claim. A command that would split
 //! the cluster or delete data asks first.
 
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,6 +23,8 @@ use tokio_rustls::TlsConnector;
 const CONNECT_MAX: Duration = Duration::from_secs(3);
 /// How long the API may take to answer for one volume.
 const ANSWER_MAX: Duration = Duration::from_secs(15);
+/// A name in the certificate of every API server.
+const API_NAME: &str = "kubernetes.default.svc";
 
 /// Whether a program accepts connections at `HOST:PORT`.
 pub async fn is_listening(address: &str) -> bool {
@@ -74,19 +77,23 @@ pub async fn need_stopped_servers(endpoints: &Value, authorities: &str) -> Resul
             .and_then(|port| u16::try_from(port).ok());
 
         for address in list_at(subset, "addresses") {
-            let ip = str_at(address, "ip").parse::<std::net::IpAddr>().ok();
-            addresses.extend(ip.zip(port).map(std::net::SocketAddr::from));
+            let ip = str_at(address, "ip").parse::<IpAddr>().ok();
+            addresses.extend(ip.zip(port).map(|pair| SocketAddr::from(pair).to_string()));
         }
+    }
+
+    let mut connectors = Vec::new();
+
+    for authority in access::pki::certificates(authorities) {
+        let tls = access::pki::client_config(&authority, None).step("cannot use the CA in the backup")?;
+        connectors.push(TlsConnector::from(Arc::new(tls)));
     }
 
     let mut attempts = Vec::new();
 
-    for authority in access::pki::certificates(authorities) {
-        let tls = access::pki::client_config(&authority, None).step("cannot use the CA in the backup")?;
-        let connector = TlsConnector::from(Arc::new(tls));
-
+    for connector in &connectors {
         for address in &addresses {
-            attempts.push(verified(connector.clone(), *address));
+            attempts.push(async move { is_trusted(connector, API_NAME, address).await.then_some(address) });
         }
     }
 
@@ -103,14 +110,19 @@ pub async fn need_stopped_servers(endpoints: &Value, authorities: &str) -> Resul
     )
 }
 
-/// Returns the address if an API server there has a certificate that the connector trusts.
-async fn verified(connector: TlsConnector, address: std::net::SocketAddr) -> Option<std::net::SocketAddr> {
+/// Whether the server at `HOST:PORT` has a certificate for this name that the connector trusts.
+pub(crate) async fn is_trusted(connector: &TlsConnector, name: &'static str, address: &str) -> bool {
     let handshake = async {
-        let name = ServerName::try_from("kubernetes.default.svc").expect("a valid name");
+        let name = ServerName::try_from(name).expect("a valid name");
         connector.connect(name, TcpStream::connect(address).await?).await
     };
 
-    matches!(timeout(CONNECT_MAX, handshake).await, Ok(Ok(_))).then_some(address)
+    matches!(timeout(CONNECT_MAX, handshake).await, Ok(Ok(_)))
+}
+
+/// Whether some of the voters answer, and would be a majority with one more.
+pub fn lack_one_vote(answering: usize, voters: usize) -> bool {
+    answering > 0 && answering == voters / 2
 }
 
 /// The owners of these datasets of a node, each as a part of a sentence.

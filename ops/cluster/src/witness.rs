@@ -4,11 +4,13 @@
 //! |---|---|
 //! | `credentials` | the certificate and the trusted authorities in the files of the witness |
 //! | `supervision` | the part of the leader: it renews the certificate, and takes the witness through a rotation |
+//! | `voters` | the members in a file, which tells whether the cluster needs this vote |
 //!
 //! A witness calls the API port once, for its first certificate. Everything later passes through the peer port.
 
 mod credentials;
 mod supervision;
+mod voters;
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -25,6 +27,7 @@ use crate::data_dir;
 use crate::peers::{self, ClusterPeers, PeersConfig, WitnessEnrolment};
 use credentials::WitnessCredentials;
 pub use supervision::WitnessSupervisor;
+pub use voters::decides_quorum;
 
 /// The folder of a witness in a data directory.
 pub const FOLDER: &str = "witness";
@@ -174,6 +177,10 @@ impl Witness {
         self.peers.serve(store, stop)?;
         self.peers.admitted(store).await?;
 
+        let (listed, dir) = (store.clone(), self.dir.clone());
+        let listing = async move { voters::keep_listed(&listed, &dir).await };
+        tasks::spawn(stop.clone().run_until_cancelled_owned(listing));
+
         // A witness starts on a full disk.
         if let Err(failure) = write_private(&self.dir.join(READY), &format!("{}\n", self.description())) {
             tracing::warn!(
@@ -192,7 +199,10 @@ impl Witness {
 
     /// Waits until it is certain that this witness was removed.
     pub async fn excluded(&self, store: &Store) -> Failure {
-        controller_runtime::panics::retrying("peer-exclusion", || self.peers.excluded(store)).await
+        let failure =
+            controller_runtime::panics::retrying("peer-exclusion", || self.peers.excluded(store)).await;
+        voters::forget(&self.dir);
+        failure
     }
 
     /// Records that the witness no longer runs.

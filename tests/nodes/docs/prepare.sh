@@ -180,6 +180,17 @@ check_that_the_server_is_gone() {
     ! echo "$devices" | grep -e cni0 -e kontiki || exit 1
 }
 
+check_that_the_witness_is_needed() {
+    code=0
+    kontiki uninstall --yes 2>/run/refused || code=$?
+    test $code = 7
+    grep 'the servers need this witness' /run/refused
+    test -d /var/lib/kontiki/witness
+}
+
+# The network namespace of a machine outlasts it, and would go on answering.
+world_the_host_loses_its_network() { ip link set eth0 down; }
+
 # A running node would write its mark into the directory beneath the disk, so this precedes the installation.
 world_a_disk_for_volumes_is_mounted() {
     mkdir -p /var/lib/kontiki/volumes

@@ -268,7 +268,7 @@ fn bundle(dir: &Path, store: &Store) -> std::io::Result<JoinBundle> {
 }
 
 /// The members that a newcomer asks for admission.
-pub(super) fn known_members(store: &Store) -> Vec<KnownMember> {
+pub(crate) fn known_members(store: &Store) -> Vec<KnownMember> {
     // The membership may not have the present address of this server yet.
     let own = store.own_member();
 

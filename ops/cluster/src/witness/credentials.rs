@@ -5,7 +5,7 @@
 //! | `pki/peer.pem` | the certificate with its chain and its key, so that one rename replaces them together |
 //! | `pki/peer-ca.crt` | the trusted authorities of the peers, without their keys |
 //! | `pki/step` | the last step of a rotation that the witness has taken |
-//! | `members.json` | the members to ask for admission |
+//! | `members.json` | the voters, which it asks for admission |
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -29,7 +29,7 @@ use crate::peers::join::KnownMember;
 const CERTIFICATE: &str = "pki/peer.pem";
 const AUTHORITIES: &str = "pki/peer-ca.crt";
 const STEP: &str = "pki/step";
-const MEMBERS: &str = "members.json";
+pub(super) const MEMBERS: &str = "members.json";
 
 /// The credentials of a running witness.
 pub(super) struct WitnessCredentials {
@@ -79,7 +79,7 @@ pub(super) async fn enrol(dir: &Path, enrolment: &WitnessEnrolment) -> Result<()
     write_private(&dir.join(CERTIFICATE), &(chain + &key.pem()))
 }
 
-/// The members that the cluster had at the enrolment. Only a witness that has no vote yet needs them.
+/// The voters that the cluster had at the enrolment, or when the witness last ran.
 pub(super) fn introduced(dir: &Path) -> Vec<Member> {
     let text = std::fs::read(dir.join(MEMBERS)).unwrap_or_default();
     let members: Vec<KnownMember> = serde_json::from_slice(&text).unwrap_or_default();

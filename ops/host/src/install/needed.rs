@@ -12,13 +12,13 @@ use kontiki_cluster::config::files::HostSettings;
 use kontiki_cluster::config::own_url;
 use kontiki_cluster::peers::{ListedMember, MemberList, MemberRole, MembersClient};
 use kontiki_cluster::server_url::server_of;
-use kontiki_cluster::{remains, worker};
+use kontiki_cluster::{remains, witness, worker};
 use raft_store::StoppedMember;
 use values::command_line;
 
 const KEEP: &str = "to remove only the program, add --keep-data; the data is then yours to delete";
 
-/// `data_dir` is the data directory of the server or worker node on this host.
+/// `data_dir` is the data directory of the server, worker node or witness on this host.
 pub(super) async fn check(data_dir: &Path, settings: &HostSettings) -> Result<(), Failure> {
     let dir = data_dir.join("server");
     let mut server = None;
@@ -28,6 +28,7 @@ pub(super) async fn check(data_dir: &Path, settings: &HostSettings) -> Result<()
     }
 
     check_volumes(data_dir, server.as_deref()).await?;
+    check_witness(&data_dir.join(witness::FOLDER)).await?;
 
     match server {
         Some(server) => check_quorum(&dir, &server).await,
@@ -113,6 +114,18 @@ fn datasets(root: &Path) -> std::io::Result<Vec<Dataset>> {
     Ok(datasets)
 }
 
+async fn check_witness(dir: &Path) -> Result<(), Failure> {
+    if !witness::decides_quorum(dir).await? {
+        return Ok(());
+    }
+
+    Err(Failure::new(FailureCode::Conflict, "the servers need this witness")
+        .why("without its data, those that answer are no majority, and the cluster stops")
+        .fix(format!(
+            "start or replace the lost server first; to delete the whole cluster, stop the other servers\n{KEEP}"
+        )))
+}
+
 async fn check_quorum(dir: &Path, server: &str) -> Result<(), Failure> {
     let Ok(own) = std::fs::read_to_string(dir.join("member")) else {
         return Ok(());
@@ -137,11 +150,14 @@ async fn check_quorum(dir: &Path, server: &str) -> Result<(), Failure> {
 
     let command = command_line!("kontiki member remove {}", own.trim());
 
-    Err(Failure::new(FailureCode::Conflict, "the other servers need this one")
-        .why("without its data, those that answer are no majority, and the cluster stops")
-        .fix(format!(
-            "while it runs, remove the lost servers from the cluster, and then this one: {command}\n{KEEP}"
-        )))
+    Err(
+        Failure::new(FailureCode::Conflict, "the other servers need this one")
+            .why("without its data, those that answer are no majority, and the cluster stops")
+            .fix(format!(
+                "while it runs, remove the lost servers from the cluster, and then this one: {command}\n\
+             to delete the whole cluster, stop the other servers\n{KEEP}"
+            )),
+    )
 }
 
 /// Whether other members still answer, and have a majority only with this one.
@@ -157,7 +173,7 @@ fn decides_quorum(members: &MemberList, own: &str) -> bool {
         .filter(|member| !is_own(member) && member.replicates())
         .count();
 
-    voters().any(is_own) && others > 0 && others == members.voters() / 2
+    voters().any(is_own) && remains::lack_one_vote(others, members.voters())
 }
 
 #[test]
