@@ -85,6 +85,25 @@ fn two_older_servers_and_a_witness_keep_the_same() -> Result<()> {
     play_with_volumes("witness")
 }
 
+#[test]
+fn an_older_cluster_keeps_its_tokens_and_its_shared_hosts() -> Result<()> {
+    if old().is_empty() {
+        skipped::report!("OLD is not set");
+        return Ok(());
+    }
+
+    let story = [
+        "share_host",
+        "plan_names_changes",
+        "keep_sharing",
+        "share_after_rollback",
+        "keep_sharing",
+        "commit_waits_for_nodes",
+    ];
+
+    play(&HOSTS[..2], &old(), &story)
+}
+
 /// The story for a version that has pushed images, and that moves and backs up volumes.
 fn play_with_volumes(third_voter: &'static str) -> Result<()> {
     let story = "start_bucket fill install_databases install_writer back_up start_load \

@@ -248,5 +248,6 @@ back() {
 }
 
 . tests/nodes/docs/upgrade_clients.sh
+. tests/nodes/docs/upgrade_defaults.sh
 . tests/nodes/docs/upgrade_load.sh
 "$1"
