@@ -40,8 +40,7 @@ struct Options {
     /// Run the tests of network.tsv instead, on three nodes with these address families: ipv4, ipv6 or dual.
     #[arg(long, value_name = "FAMILY")]
     network: Option<String>,
-    /// Run the tests of beyond.tsv instead: those of nodes, workloads and scheduling outside conformance. Those of
-    /// StatefulSets claim about 200 GiB at once, which the disk must have free.
+    /// Run the tests of beyond.tsv instead: those of nodes, workloads and scheduling outside conformance.
     #[arg(long, conflicts_with = "network")]
     beyond: bool,
     /// Run the tests of rest.tsv instead: all that are in no other table, among them storage and devices. They need
@@ -218,6 +217,7 @@ fn run(
 
         if options.beyond {
             node.add_zones(binaries)?;
+            node.shrink_claims(binaries)?;
         }
 
         if options.preview {

@@ -112,6 +112,15 @@ impl ConformanceCluster {
             .try_for_each(|host| self.kubectl(binaries, &label(host)))
     }
 
+    /// Gives the claims in the tests of StatefulSets a size that fits any disk.
+    pub fn shrink_claims(&self, binaries: &Path) -> Result<()> {
+        let policy = concat!(
+            env!("CARGO_MANIFEST_DIR"),
+            "/upstream/conformance/small-claims.yaml"
+        );
+        self.kubectl(binaries, &format!("apply --filename {policy}"))
+    }
+
     /// Changes a setting of the cluster, given as `NAME=VALUE`.
     pub fn set(&self, setting: &str) -> Result<()> {
         let mut command = Command::new(::tests::cluster::kontiki()?);
