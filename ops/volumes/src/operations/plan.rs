@@ -11,6 +11,7 @@ pub(super) mod cleanup;
 pub(super) mod nodes;
 pub(super) mod offers;
 pub(super) mod pods;
+mod room;
 #[cfg(test)]
 mod tests;
 pub(super) mod volumes;

@@ -9,6 +9,8 @@ mod request;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeMap;
+
 use api_objects::datasets::{Dataset, OPERATION};
 pub use api_objects::volume_operations::LABEL;
 use command::failure::Failure;
@@ -100,6 +102,9 @@ pub struct OperationRecord {
     /// The volume commands that nodes are still to get.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub leftovers: Vec<LeftoverDataset>,
+    /// The sizes for the claims whose data has not fitted in an earlier attempt, by their names.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub larger_sizes: BTreeMap<String, u64>,
 }
 
 /// The phases of an operation, in their order.
@@ -254,6 +259,7 @@ impl OperationRecord {
             warnings: Vec::new(),
             pods: Vec::new(),
             leftovers: Vec::new(),
+            larger_sizes: BTreeMap::new(),
         }
     }
 

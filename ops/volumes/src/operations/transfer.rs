@@ -9,6 +9,7 @@ use std::time::Duration;
 use api_objects::datasets::Dataset;
 use api_objects::ids::SnapshotId;
 use command::failure::{Failure, FailureCode};
+use futures::TryFutureExt as _;
 use futures::future::{try_join, try_join_all};
 use tokio::sync::watch;
 use volume_data::frames::VolumeFrame;
@@ -26,6 +27,8 @@ use crate::nodes::{NodeReceiver, NodeSender};
 
 /// A node reports its progress at least this often.
 const PROGRESS_WAIT: Duration = Duration::from_secs(5);
+/// ENOSPC in the reason of a node, which sends only a text.
+const NO_SPACE: &str = "(os error 28)";
 
 /// The volume commands of an attempt.
 pub(super) struct VolumeTransfer<'a> {
@@ -182,6 +185,7 @@ impl<'a> VolumeTransfer<'a> {
         self.environment
             .restore(&source, to, &|progress| self.report(index, progress))
             .await
+            .inspect_err(|failure| self.note_failure_of_target(index, failure))
     }
 
     /// Waits for the lock, and then until no pod has the old data.
@@ -259,7 +263,8 @@ impl<'a> VolumeTransfer<'a> {
             to_target,
         };
 
-        let result = try_join(outcome(of_target), self.forward(&ends, &mut of_source, stillness)).await;
+        let receiving = outcome(of_target).inspect_err(|failure| self.note_failure_of_target(index, failure));
+        let result = try_join(receiving, self.forward(&ends, &mut of_source, stillness)).await;
 
         // A target can be full before the source has reported its size, which explains the failure.
         let measuring = async {
@@ -330,6 +335,12 @@ impl<'a> VolumeTransfer<'a> {
                 .wait_for(|status| is_reached(&status.stage))
                 .await,
         );
+    }
+
+    fn note_failure_of_target(&self, index: usize, failure: &Failure) {
+        if failure.summary().contains(NO_SPACE) {
+            self.status.send_modify(|status| status.overfull = Some(index));
+        }
     }
 
     fn enter(&self, stage: TransferStage) {

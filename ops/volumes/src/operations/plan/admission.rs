@@ -218,6 +218,8 @@ impl OperationAdmission<'_> {
             self.check_not_overtaken()?;
         }
 
+        self.take_larger_sizes();
+
         if !is_dry_run {
             self.wait_for_others()?;
         }
@@ -226,6 +228,35 @@ impl OperationAdmission<'_> {
             OperationKind::Backup => self.check_server(),
             _ if !self.has_work() => Ok(()),
             _ => self.place(),
+        }
+    }
+
+    /// Enlarges the claims whose data has not fitted in an earlier attempt.
+    fn take_larger_sizes(&mut self) {
+        let OperationRecord {
+            claims,
+            larger_sizes,
+            warnings,
+            ..
+        } = &mut self.record;
+
+        for claim in claims {
+            let Some(&bytes) = larger_sizes
+                .get(&claim.name)
+                .filter(|bytes| **bytes > claim.bytes)
+            else {
+                continue;
+            };
+
+            claim.enlarged_from = Some(claim.present_bytes());
+            claim.bytes = bytes;
+
+            let subject = format!("{} gets the size ", claim.name);
+            warnings.retain(|warning| !warning.starts_with(&subject));
+            warnings.push(format!(
+                "{subject}{}, because its data did not fit",
+                volumes::size(bytes)
+            ));
         }
     }
 

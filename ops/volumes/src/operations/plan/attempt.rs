@@ -19,7 +19,7 @@ use volume_data::volume_commands::{CommandProgress, VolumeCommandOutcome};
 
 use super::nodes::NodeLookup;
 use super::pods::{self, PodDeletion, StopPodsAction};
-use super::volumes;
+use super::{room, volumes};
 use crate::operations::objects::{self, CLAIMS, ConditionalWrite, ObjectLookup, VOLUMES, annotate};
 use crate::operations::record::{
     ClaimEntry, DataOrigin, DatasetDisposal, DatasetPlacement, LeftoverDataset, OperationKind,
@@ -40,6 +40,8 @@ pub(crate) struct TransferStatus {
     pub(crate) stage: TransferStage,
     /// By the position of the claim.
     pub(crate) progress: Vec<CommandProgress>,
+    /// The position of the claim whose new dataset has run out of space.
+    pub(crate) overfull: Option<usize>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -91,6 +93,12 @@ pub(crate) enum AbortReason {
     Fail(Failure),
     /// Another attempt may succeed.
     Retry(Failure),
+    /// The same, if this claim gets this size.
+    Enlarge {
+        failure: Failure,
+        claim: String,
+        bytes: u64,
+    },
 }
 
 /// A claim of the operation with its objects.
@@ -138,7 +146,7 @@ fn advance(
     inputs: &AttemptInputs<'_>,
 ) -> Result<AttemptAction, AbortReason> {
     let record = &operation.record;
-    check_transfer(operation, inputs)?;
+    check_transfer(objects, operation, inputs)?;
 
     if record.kind() == OperationKind::Backup {
         return Ok(match &inputs.transfer_status.stage {
@@ -198,7 +206,11 @@ fn advance(
     }
 }
 
-fn check_transfer(operation: &StoredOperation, inputs: &AttemptInputs<'_>) -> Result<(), AbortReason> {
+fn check_transfer(
+    objects: &dyn ObjectLookup,
+    operation: &StoredOperation,
+    inputs: &AttemptInputs<'_>,
+) -> Result<(), AbortReason> {
     if operation.is_cancelled() {
         return Err(AbortReason::Cancel);
     }
@@ -248,6 +260,32 @@ fn check_transfer(operation: &StoredOperation, inputs: &AttemptInputs<'_>) -> Re
         if has_failed && *kind != OperationKind::Backup && *total > claim.bytes / 5 * 4 {
             advice = Some(format!("if the volume ran out of space, {}", fix()));
         }
+    }
+
+    if let TransferStage::Failed(failure) = &inputs.transfer_status.stage
+        && let Some(index) = inputs.transfer_status.overfull
+        // A directory has no limit, so the disk is full.
+        && let Some(claim) = claims.get(index).filter(|claim| claim.file_system.as_deref() != Some("directory"))
+    {
+        let progress = inputs.transfer_status.progress.get(index);
+        let data_bytes = progress.map_or(0, |progress| progress.total);
+        let fix = format!(
+            "enlarge the claim {namespace}/{}, and repeat the command",
+            claim.name
+        );
+
+        return Err(
+            match room::larger_size(objects, &operation.record, claim, data_bytes) {
+                Some(bytes) => AbortReason::Enlarge {
+                    failure: failure.clone().or_fix(fix),
+                    claim: claim.name.clone(),
+                    bytes,
+                },
+                None => AbortReason::Fail(failure.clone().fix(format!(
+                    "raise the quota or the LimitRange of the namespace, {fix}"
+                ))),
+            },
+        );
     }
 
     match (&inputs.transfer_status.stage, advice) {
@@ -645,10 +683,16 @@ pub(crate) fn roll_back(
         claim.origin = DataOrigin::default();
     }
 
+    if let AbortReason::Enlarge { claim, bytes, .. } = &abort {
+        record.larger_sizes.insert(claim.clone(), *bytes);
+    }
+
     let record = match abort {
         _ if operation.is_cancelled() => record.ended(OperationPhase::Cancelled, None, now),
         AbortReason::Cancel => record.ended(OperationPhase::Cancelled, None, now),
-        AbortReason::Retry(failure) if record.attempt < ATTEMPTS_MAX => {
+        AbortReason::Retry(failure) | AbortReason::Enlarge { failure, .. }
+            if record.attempt < ATTEMPTS_MAX =>
+        {
             // The schedule may have backed up the unwanted data during this attempt, and the next one must not choose that.
             if let OperationRequest::Restore(restore) = &mut record.request {
                 restore.moment.at = restore.moment.at.or(chosen);
@@ -660,7 +704,7 @@ pub(crate) fn roll_back(
                 ..record
             }
         }
-        AbortReason::Fail(failure) | AbortReason::Retry(failure) => {
+        AbortReason::Fail(failure) | AbortReason::Retry(failure) | AbortReason::Enlarge { failure, .. } => {
             record.ended(OperationPhase::Failed, Some(failure), now)
         }
     };

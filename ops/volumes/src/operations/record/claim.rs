@@ -31,7 +31,7 @@ pub struct ClaimEntry {
     /// The size of its volume afterwards.
     #[serde(skip_serializing_if = "is_default")]
     pub bytes: u64,
-    /// The size that it has until then, if its backup needs more.
+    /// The size that it has until then, if its data needs more.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub enlarged_from: Option<u64>,
     /// The file system of the new dataset.

@@ -1,5 +1,6 @@
-//! A restore takes its size from the backup.
+//! A claim gets the size that its data needs.
 
+use command::failure::{Failure, FailureCode};
 use volume_data::volume_commands::VolumeCommandOutcome;
 
 use super::*;
@@ -71,5 +72,74 @@ fn a_claim_that_is_too_small_for_its_backup_grows_with_the_switch() {
         let volume = objects.get(VOLUMES, "", &target.place.volume).unwrap();
         assert_eq!(claim["spec"]["resources"]["requests"]["storage"], expected);
         assert_eq!(volume["spec"]["capacity"]["storage"], expected);
+    }
+}
+
+/// The record after an attempt in which the first claim has run out of space.
+fn overfull(objects: &InMemoryObjects, record: &OperationRecord, total: u64) -> OperationRecord {
+    let failure = Failure::new(FailureCode::Other, "No space left on device");
+
+    let inputs = attempt::AttemptInputs {
+        now: NOW,
+        transfer_status: &TransferStatus {
+            stage: attempt::TransferStage::Failed(failure),
+            progress: vec![CommandProgress { bytes: 0, total }],
+            overfull: Some(0),
+        },
+        since_write: Duration::ZERO,
+        locked: None,
+        is_store_full: false,
+    };
+
+    let operation = StoredOperation::of(record.config_map("x")).unwrap();
+    let step = attempt::next(objects, &operation, &inputs);
+
+    let AttemptAction::End(mut writes) = step else {
+        panic!("{step:?}")
+    };
+
+    let Some(WriteEffect::Put(object)) = writes.pop().map(|write| write.change) else {
+        panic!("the record is written last")
+    };
+
+    StoredOperation::of(object).unwrap().record
+}
+
+/// The volume is larger than its claim, or its backup names too small a size.
+#[test]
+fn a_claim_whose_data_has_not_fitted_grows_in_the_next_attempt() {
+    for (kind, total, expected) in [("move", 4 * GIB, "5152Mi"), ("restore", 0, "2080Mi")] {
+        let objects = cluster(&json!({"pods/set": null}));
+        let first = admit(&objects, &json!({"kind": kind}), &[]).unwrap();
+        let mut pending = json!(overfull(&objects, &first, total));
+        pending.as_object_mut().unwrap().remove("offers");
+
+        let objects = switched(objects.clone(), admit(&objects, &pending, &[]).unwrap());
+        let claim = objects.get(CLAIMS, SHOP, "a").unwrap();
+        assert_eq!(
+            claim["spec"]["resources"]["requests"]["storage"], expected,
+            "{kind}"
+        );
+    }
+}
+
+#[test]
+fn a_claim_grows_only_within_the_limits_of_its_namespace() {
+    let metadata = json!({"namespace": SHOP, "name": "limit"});
+    let used = json!({"used": {"requests.storage": "2Gi"}});
+    let quota = |hard: &str| json!({"metadata": metadata, "spec": {"hard": {"requests.storage": hard}}, "status": used});
+    let range = |max: &str| json!({"metadata": metadata, "spec": {"limits": [{"type": "PersistentVolumeClaim", "max": {"storage": max}}]}});
+
+    for (resource, limit, expected) in [
+        ("resourcequotas", quota("3Gi"), OperationPhase::Failed),
+        ("resourcequotas", quota("4Gi"), OperationPhase::Pending),
+        ("limitranges", range("2Gi"), OperationPhase::Failed),
+        ("limitranges", range("3Gi"), OperationPhase::Pending),
+    ] {
+        let mut objects = cluster(&json!({"pods/set": null}));
+        objects.insert(resource, limit.clone());
+        let first = admit(&objects, &json!({"kind": "move"}), &[]).unwrap();
+
+        assert_eq!(overfull(&objects, &first, 0).phase, expected, "{limit}");
     }
 }
