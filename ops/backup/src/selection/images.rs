@@ -1,6 +1,7 @@
 //! Reads and writes the records of the pushed images of a restore. They are in the transaction of the objects, so no pod
 //! starts before the name of its image has a meaning.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use api_objects::images::{self, PushedImageRecord};
@@ -8,9 +9,15 @@ use command::failure::Failure;
 use jiff::Timestamp;
 use raft_store::{Key, View};
 use restore_plan::{ImageChoice, ImageStates};
+use values::command_line;
 
 use super::volumes::tree;
 use super::{NAMESPACES, RestoreEncoder, RestoreStates, SelectionPlan, new_uid};
+
+/// The images for all namespaces go back with this one, which has their records.
+pub(super) const SYSTEM: &str = "kube-system";
+/// The namespace in the records of those images. Its uid is empty too.
+pub(super) const ALL: &str = "";
 
 /// What exists of the images that the namespace had; with `named`, of those that this object uses. A present namespace
 /// that is not known to continue the earlier one gets only images that it has owned before, as after the restore of an older uid.
@@ -21,9 +28,11 @@ pub(super) fn states(
     backup_of: &dyn Fn(&PushedImageRecord) -> Option<PathBuf>,
     states: RestoreStates<'_>,
 ) -> Vec<(Key, ImageStates)> {
-    let uid = |view: &View| {
-        view.find(NAMESPACES, "", namespace)
-            .map(|entry| entry.object.uid.to_string())
+    let uid = |view: &View| match namespace {
+        ALL => Some(String::new()),
+        name => view
+            .find(NAMESPACES, "", name)
+            .map(|entry| entry.object.uid.to_string()),
     };
 
     let Some(uid_then) = uid(states.then) else {
@@ -68,6 +77,50 @@ pub(super) fn states(
     };
 
     then.into_iter().map(described).collect()
+}
+
+/// A warning for each image for all namespaces that the pods of this namespace used, and that was pushed again or removed.
+/// Its restore does not take them back, because other namespaces may use them too.
+pub(super) fn later_shared(namespace: &str, states: RestoreStates<'_>) -> Vec<String> {
+    let [mut then, now] =
+        [states.then, states.now].map(|view| crate::images::records(view, ALL, states.open));
+
+    then.retain(|(key, earlier)| {
+        !now.iter()
+            .any(|(other, later)| other == key && later.image.digest == earlier.image.digest)
+    });
+
+    if then.is_empty() {
+        return Vec::new();
+    }
+
+    let pods = states.then.list("pods", Some(namespace), None);
+
+    let mut used: BTreeSet<String> = pods
+        .filter_map(|entry| (states.open)(&entry.object))
+        .flat_map(|pod| images::named_in(&pod))
+        .collect();
+
+    // An image of the namespace itself comes first.
+    for (_, own) in crate::images::records(states.then, namespace, states.open) {
+        used.remove(&own.image.name);
+    }
+
+    let restore = command_line!(
+        "kontiki restore -n {} --at rev:{}",
+        SYSTEM,
+        states.then.revision().0
+    );
+
+    then.iter()
+        .filter(|(_, record)| record.is_among(&used))
+        .map(|(_, record)| {
+            format!(
+                "namespaces/* no longer has the image {} of that moment; it comes back with the objects of {SYSTEM}: {restore}",
+                record.image.name
+            )
+        })
+        .collect()
 }
 
 impl SelectionPlan {

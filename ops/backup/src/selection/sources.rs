@@ -60,7 +60,15 @@ impl SelectionPlan {
             states,
             sources.server_history,
         );
-        let found = images::states(namespace, named, is_at_home, sources.backup_of, states);
+        let mut found = images::states(namespace, named, is_at_home, sources.backup_of, states);
+        let own_images = found.len();
+
+        if named.is_none() && namespace == images::SYSTEM {
+            found.extend(images::states(images::ALL, None, true, sources.backup_of, states));
+        } else if named.is_none() {
+            self.warnings.extend(images::later_shared(namespace, states));
+        }
+
         let (keys, images): (Vec<Key>, _) = found.into_iter().unzip();
 
         let inventory = RestoreInventory {
@@ -89,11 +97,15 @@ impl SelectionPlan {
         // An earlier command would restore the data of these claims.
         self.claims.retain(|_| selection.with_data);
 
-        for image in &plan.images {
-            self.parts.push(image.part(namespace));
-
+        for (index, image) in plan.images.iter().enumerate() {
+            let owner = if index < own_images {
+                namespace
+            } else {
+                images::ALL
+            };
+            self.parts.push(image.part(owner));
             self.warnings
-                .extend(image.warning(namespace, states.then.revision().0));
+                .extend(image.warning(owner, states.then.revision().0));
 
             self.replaces_image |= image.replaces.is_some();
         }

@@ -777,6 +777,59 @@ fn the_name_of_an_image_goes_back_with_its_namespace() {
     }
 }
 
+#[test]
+fn an_image_for_all_namespaces_goes_back_with_kube_system() {
+    let key = Key::new("configmaps", "kube-system", format!("{}app", images::prefix("")));
+
+    let state = |digest: &str| {
+        let mut record = PushedImageRecord::default();
+        record.image.name = images::complete("app:1");
+        record.image.digest = digest.into();
+        record.image.nodes = vec!["n".into()];
+
+        let mut map = record.config_map(&key.name);
+        map["metadata"]["uid"] = "record".into();
+        let pod = json!({"metadata": {"uid": "p"}, "spec": {"containers": [{"image": "app:1"}]}});
+
+        [
+            namespace("1"),
+            (
+                Key::new("namespaces", "", "kube-system"),
+                json!({"metadata": {"uid": "2"}}),
+            ),
+            (Key::new("pods", "shop", "web"), pod),
+            (key.clone(), map),
+        ]
+    };
+
+    let of_shop = plan(&shop(false), &state("saved"), &state("new")).unwrap();
+    assert!(of_shop.transaction.operations.is_empty());
+    assert!(
+        of_shop
+            .warnings
+            .concat()
+            .contains("kontiki restore -n kube-system --at rev:")
+    );
+
+    let system = RestoreSelection {
+        namespace: "kube-system".into(),
+        ..shop(false)
+    };
+
+    let of_system = plan(&system, &state("saved"), &state("new")).unwrap();
+
+    let [WriteOperation::Put(written)] = &of_system.transaction.operations[..] else {
+        panic!("{:?}", of_system.transaction.operations)
+    };
+
+    let record = PushedImageRecord::of(&serde_json::from_slice(&written.bytes.read()).unwrap()).unwrap();
+    assert_eq!(
+        record.kept().map(|(digest, _)| digest).collect::<Vec<_>>(),
+        ["saved", "new"]
+    );
+    assert_eq!(of_system.parts[0].part, "image */docker.io/library/app:1");
+}
+
 /// The controller had read the later set, and its update of the claim arrived after the restore.
 #[test]
 fn the_claims_of_a_set_that_goes_get_a_new_revision() {
