@@ -63,6 +63,7 @@ pub use resources::manifests::{VersionSupport, documents, has_resource, support}
 pub use resources::settings::{DEFAULTS as SETTINGS, NAME as SETTINGS_NAME, check_setting, receivers};
 pub use resources::status::failure as failure_status;
 pub use schema::selectors::names as label_names;
+pub use server::chain::UNDELETE_MAX;
 pub use server::{ApiServeError, ApiServer, ObjectCensus, PublishedEndpoints, proxy};
 pub use state::config::{
     AdvertisedAddresses, ApiServerConfig, ComponentMetrics, EmbeddingProgram, RestorePointQuery, ServingTls,

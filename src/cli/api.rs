@@ -1,6 +1,7 @@
 //! The connection of the commands that act as the user of a kubeconfig, as kubectl does.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::Args;
 use command::failure::{Failure, FailureCode, FailureContext};
@@ -205,6 +206,17 @@ impl UserClient {
         )
     }
 
+    /// As [`Self::post`] without a body, for a request that the server gives this much more time than others.
+    pub(super) async fn post_slow(
+        &self,
+        path: &str,
+        query: &[(&str, &str)],
+        more: Duration,
+    ) -> Result<Value, Failure> {
+        let answer = self.exchange((path, query), JSON, Some(b"{}".to_vec()), ANSWER_MAX + more);
+        parse(&warned(answer.await?))
+    }
+
     /// Returns the body of a successful answer. Warnings go to stderr.
     pub(super) async fn send(
         &self,
@@ -213,13 +225,9 @@ impl UserClient {
         accept: &'static str,
         body: Option<Vec<u8>>,
     ) -> Result<Vec<u8>, Failure> {
-        let (warnings, body) = self.exchange(path, query, accept, body).await?;
-
-        warnings
-            .iter()
-            .for_each(|warning| eprintln!("warning: {}", safe(warning)));
-
-        Ok(body)
+        self.exchange((path, query), accept, body, ANSWER_MAX)
+            .await
+            .map(warned)
     }
 
     /// As [`Self::send`] without a time limit, for a body that is produced while it is sent. That of a PUT is not JSON.
@@ -268,15 +276,15 @@ impl UserClient {
         query: &[(&str, &str)],
         accept: &'static str,
     ) -> Result<Value, Failure> {
-        parse(&self.exchange(path, query, accept, None).await?.1)
+        parse(&self.exchange((path, query), accept, None, ANSWER_MAX).await?.1)
     }
 
     async fn exchange(
         &self,
-        path: &str,
-        query: &[(&str, &str)],
+        (path, query): (&str, &[(&str, &str)]),
         accept: &'static str,
         body: Option<Vec<u8>>,
+        within: Duration,
     ) -> Result<(Vec<String>, Vec<u8>), Failure> {
         let request = Request::builder()
             .uri(apiserver::RemoteApiClient::target(path, query))
@@ -292,7 +300,7 @@ impl UserClient {
 
         let (head, body) = self
             .0
-            .ask(request.step("cannot encode the request")?, Some(ANSWER_MAX))
+            .ask(request.step("cannot encode the request")?, Some(within))
             .await?
             .into_parts();
 
@@ -361,6 +369,15 @@ pub(super) fn words<const N: usize>(flags: [(&str, Option<String>); N]) -> Comma
 
 pub(super) fn parse(body: &[u8]) -> Result<Value, Failure> {
     serde_json::from_slice(body).step("cannot read the answer of the server")
+}
+
+/// Prints the warnings of an answer, and returns its body.
+fn warned((warnings, body): (Vec<String>, Vec<u8>)) -> Vec<u8> {
+    for warning in &warnings {
+        eprintln!("warning: {}", safe(warning));
+    }
+
+    body
 }
 
 fn refusal(code: u16, body: &[u8]) -> Failure {

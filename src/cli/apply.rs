@@ -346,8 +346,8 @@ impl UndeleteArgs {
                 self.commit.parameter(),
             ];
 
-            self.commit
-                .print(&api.post("/kontiki/v1/undelete", &query, &json!({})).await?)
+            let report = api.post_slow("/kontiki/v1/undelete", &query, apiserver::UNDELETE_MAX);
+            self.commit.print(&report.await?)
         })
     }
 }

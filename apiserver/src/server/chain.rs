@@ -61,8 +61,8 @@ use uuid::Uuid;
 /// Time limit of a request that is neither a watch nor a stream.
 const SECONDS_MAX: u64 = 60;
 
-/// Time limit of an undelete, in which each object of a namespace may wait for webhooks.
-const UNDELETE_SECONDS_MAX: u64 = 30 * 60;
+/// Time limit of the undelete of a namespace, in which each object may wait for webhooks.
+pub const UNDELETE_MAX: Duration = Duration::from_mins(30);
 
 /// Longest time that a watch waits for its seats: a quarter of the time limit of other requests.
 const WATCH_WAIT_MAX: Duration = Duration::from_secs(SECONDS_MAX / 4);
@@ -749,8 +749,8 @@ fn time_limit(info: &RequestInfo, query: &QueryParams) -> ApiResult<Option<Durat
         return Ok(None);
     }
 
-    let limit_max = if info.path == "/kontiki/v1/undelete" {
-        Duration::from_secs(UNDELETE_SECONDS_MAX)
+    let limit_max = if info.path == "/kontiki/v1/undelete" && query.text("resource") == "namespaces" {
+        UNDELETE_MAX
     } else {
         Duration::from_secs(SECONDS_MAX)
     };
