@@ -62,7 +62,7 @@ use uuid::Uuid;
 const SECONDS_MAX: u64 = 60;
 
 /// Time limit of the undelete of a namespace, in which each object may wait for webhooks.
-pub const UNDELETE_MAX: Duration = Duration::from_mins(30);
+pub const UNDELETE_MAX: Duration = Duration::from_secs(30 * 60);
 
 /// Longest time that a watch waits for its seats: a quarter of the time limit of other requests.
 const WATCH_WAIT_MAX: Duration = Duration::from_secs(SECONDS_MAX / 4);
