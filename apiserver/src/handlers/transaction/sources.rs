@@ -53,12 +53,23 @@ impl ImagesAtRevision<'_> {
             name: None,
         };
 
-        let earlier = reader
-            .view_at(&[scope], self.revision)
-            .map_err(unreadable)?
-            .unwrap_or_default();
-
+        let earlier = reader.view_at(&[scope], self.revision).map_err(unreadable)?;
         let now = self.records(context, reader.now())?;
+
+        // The history of kube-system may be shorter than that of the namespace. A revert must not miss that a name was pushed again.
+        let may_differ = |(key, record): (&Key, &PushedImageRecord)| {
+            self.used.as_ref().is_some_and(|used| record.is_among(used))
+                && reader
+                    .now()
+                    .entry(key)
+                    .is_some_and(|entry| entry.revision > self.revision)
+        };
+
+        if earlier.is_none() && matches!(command, RestoreCommand::Revert) && now.iter().any(may_differ) {
+            return Err(history::too_old(reader, CONFIG_MAPS));
+        }
+
+        let earlier = earlier.unwrap_or_default();
 
         // An image that was pushed after the revision comes back with its namespace too.
         let mut then = if self.used.is_none() {
