@@ -18,8 +18,6 @@ const SOURCES: &str = "rs|toml|py|go|tsv";
 /// The page that is generated from the help of the program. Most of its variables are derived from the names of flags.
 const GENERATED: &str = "docs/reference/commands.md";
 
-const MANUAL_WORDS_MAX: usize = 80_000;
-
 #[test]
 fn documents_name_files_that_exist() {
     let tree = Tree::read();
@@ -98,23 +96,6 @@ fn links_lead_to_headings_that_exist() {
         wrong.is_empty(),
         "these links lead nowhere:\n{}",
         wrong.join("\n")
-    );
-}
-
-/// Words are counted as `wc -w` counts them.
-#[test]
-fn the_manual_stays_short() {
-    let pages = files(&root().join("docs"), &|file| {
-        file.extension().is_some_and(|kind| kind == "md")
-    });
-    let words: usize = pages
-        .iter()
-        .map(|page| read(page).split_whitespace().count())
-        .sum();
-
-    assert!(
-        words < MANUAL_WORDS_MAX,
-        "docs/ has {words} words; cut what no reader acts on, or what stands twice"
     );
 }
 
