@@ -6,9 +6,13 @@ use regex::Regex;
 use crate::{code_of, is_product, production_lines, rust_files, shown};
 
 /// The paths that may use the bytes, each with the reason.
-const EXEMPT: [(&str, &str); 4] = [
+const EXEMPT: [(&str, &str); 5] = [
     ("raft-store/", "stores and sends them, and never parses them"),
     ("apiserver/src/stored.rs", "decrypts them"),
+    (
+        "ops/backup/src/format.rs",
+        "compresses against them, and never parses them",
+    ),
     (
         "apiserver/src/resources/storage/codec.rs",
         "encrypts them, and serves parts of plain objects",

@@ -22,7 +22,7 @@ use raft_store::backup::{ArchiveFrame, FrozenState};
 use raft_store::{Feature, Key, Revision, View};
 
 use crate::cipher::{self, DecryptingReader, EncryptingWriter};
-use crate::images::hexadecimal;
+use crate::digits::hexadecimal;
 use crate::keys::{self, BackupKey};
 
 const MAGIC: &[u8; 8] = b"KNTKBKUP";
@@ -230,6 +230,8 @@ fn compress(body: &[u8], present: &FrozenState, after: Revision) -> io::Result<V
 
     let mut encoder = zstd::Encoder::with_ref_prefix(compressed, ZSTD_LEVEL, &previous)?;
     encoder.set_pledged_src_size(Some(body.len() as u64))?;
+    // A reader with other previous versions would otherwise get wrong objects without an error.
+    encoder.include_checksum(true)?;
     encoder.window_log(WINDOW_LOG)?;
     encoder.long_distance_matching(previous.len() > NEAR_BYTES_MAX)?;
     encoder.write_all(body)?;

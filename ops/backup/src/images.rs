@@ -33,6 +33,7 @@ use raft_store::{Key, StoredObject, View};
 use serde::{Deserialize, Serialize};
 
 pub use self::quota::{BlobOwners, ImageBackupQuota};
+use crate::digits::hexadecimal;
 use crate::folder::failed;
 use crate::tree::BackupFolder;
 
@@ -428,11 +429,6 @@ impl BlobWriter {
 /// The number of parts of a blob. An empty one has one too.
 pub fn parts(blob: &ImageBlob) -> u64 {
     blob.size.div_ceil(PART_BYTES).max(1)
-}
-
-/// Two digits for each byte.
-pub fn hexadecimal(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 fn part_bytes(blob: &ImageBlob, number: u64) -> u64 {

@@ -20,7 +20,7 @@ use base64::engine::general_purpose::STANDARD;
 use raft_store::{Entry, Revision, StoredObject, View};
 
 use crate::cipher;
-use crate::images::hexadecimal;
+use crate::digits::hexadecimal;
 
 /// The ConfigMap in kube-system through which the servers rotate the encryption key.
 pub const CONFIG_MAP: &str = "kontiki-encryption";

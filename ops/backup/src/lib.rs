@@ -27,6 +27,7 @@ mod budget;
 mod cipher;
 mod default_directory;
 pub mod destination;
+pub mod digits;
 mod download;
 mod earlier;
 pub mod files;

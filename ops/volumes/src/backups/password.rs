@@ -11,7 +11,8 @@ use base64::engine::general_purpose::STANDARD;
 use command::failure::{Failure, FailureCode, FailureContext as _};
 use controller_runtime::{Client, ResourceType, failure};
 use json_tree::{Value, json};
-use kontiki_backup::images::{self, hexadecimal};
+use kontiki_backup::digits::hexadecimal;
+use kontiki_backup::images;
 use volume_data::volume_commands::RepositoryKey;
 
 use crate::inventory::{DecryptingView, PERSISTENT_VOLUMES};

@@ -5,7 +5,7 @@ use std::io::{self, ErrorKind};
 use api_objects::ids::VolumeName;
 use aws_lc_rs::digest::{SHA256, digest};
 use command::failure::{Failure, FailureCode};
-use kontiki_backup::images::hexadecimal;
+use kontiki_backup::digits::hexadecimal;
 use kontiki_backup::tree::BackupFolder;
 use serde::Serialize;
 use volume_data::jobs::{DataSubset, RepositoryTask};
