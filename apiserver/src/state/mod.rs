@@ -15,6 +15,7 @@
 pub(crate) mod config;
 pub(crate) mod context;
 pub(crate) mod images;
+mod journals;
 pub(crate) mod local;
 pub(crate) mod options;
 pub(crate) mod own_pages;

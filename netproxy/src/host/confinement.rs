@@ -286,7 +286,7 @@ mod tests {
             (Open, "192.168.0.5", true, true),
         ] {
             let confinement = CopyConfinement {
-                pods: Vec::from_iter(IpRange::parse("10.244.0.0/16")),
+                pods: vec![IpRange::parse("10.244.0.0/16").unwrap()],
                 state: watch::Sender::new(state),
             };
 

@@ -177,7 +177,8 @@ impl Witness {
         self.peers.serve(store, stop)?;
         self.peers.admitted(store).await?;
 
-        let (listed, dir) = (store.clone(), self.dir.clone());
+        let listed = store.clone();
+        let dir = self.dir.clone();
         let listing = async move { voters::keep_listed(&listed, &dir).await };
         tasks::spawn(stop.clone().run_until_cancelled_owned(listing));
 

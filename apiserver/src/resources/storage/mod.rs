@@ -20,7 +20,6 @@ pub(crate) mod codec;
 pub(crate) mod depth;
 pub(crate) mod empties;
 pub(crate) mod exact;
-mod journals;
 mod layout;
 pub(crate) mod locks;
 pub(crate) mod managed;

@@ -1,7 +1,8 @@
-//! Plans Ingresses, and the entrance that they share.
+//! Plans Ingresses.
 
 mod class;
 mod closed;
+mod entrance;
 mod neighbours;
 pub(super) mod ownership;
 mod paths;
@@ -16,46 +17,22 @@ use netproxy::views::{items, text};
 use super::annotations::{AnnotationReader, AnnotationWarning, IngressAnnotations, traffic};
 use super::budget::{self, ConfigBudget};
 use super::claims::wildcard;
-use super::context::{CachedObject, PlanContext, PlanInputKind};
+use super::context::{CachedObject, PlanContext};
 use super::plan::{self, ConfigPlan, PlanProblem};
+use super::shares;
 use super::traits::{self, SHARED_WITH, hosts_of, secured};
-use super::{settings, shares};
-use crate::config::{CertificateConfig, CompiledConfig, INGRESS, ListenerSettings};
+use crate::config::{CertificateConfig, CompiledConfig, INGRESS};
 pub use class::{TRAEFIK, foreign_because};
-use class::{class_of, disowned, is_ours, missing_class};
+use class::{class_of, disowned, missing_class};
+pub use entrance::entrance;
 use neighbours::NeighbourAnnotations;
 use ownership::HostStanding;
 pub use paths::IngressPath;
-use rules::listeners;
 
 /// The annotation with the seconds that a backend may take to begin its response.
 const TIMEOUT: &str = "kontiki.local/timeout-seconds";
 /// Number of warnings about the references and hosts of one Ingress. Each becomes an event.
 const WARNINGS_MAX: usize = 16;
-
-/// The ports 80 and 443 are taken only while an Ingress needs them.
-pub fn entrance(context: &PlanContext<'_>) -> ConfigPlan {
-    if !context.any(PlanInputKind::Ingress, |ingress| is_ours(context, ingress)) {
-        return ConfigPlan::default();
-    }
-
-    let settings = ListenerSettings {
-        has_fallback_certificate: true,
-        ..settings::of_listeners(context)
-    };
-
-    let config = CompiledConfig {
-        listeners: listeners().into(),
-        settings,
-        ..CompiledConfig::default()
-    };
-
-    ConfigPlan {
-        config: Some(config),
-        ports: listeners().map(|listener| listener.address.1).into(),
-        ..ConfigPlan::default()
-    }
-}
 
 pub fn ingress(context: &PlanContext<'_>, ingress: &CachedObject) -> ConfigPlan {
     if let disowned @ Some(_) = disowned(context, ingress) {

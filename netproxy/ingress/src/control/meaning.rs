@@ -70,7 +70,7 @@ const BYSTANDERS: &[&str] = &[
     "stakater.com",
 ];
 
-/// Parts of names that restrict the access, whoever reads the annotation.
+/// Parts of names that restrict the access, with any prefix.
 const RESTRICTING: &[&str] = &[
     "allow-list",
     "allowed",

@@ -39,7 +39,8 @@ pub struct EarlierCluster {
 impl EarlierCluster {
     /// One finding for each change. `has_schedule` tells whether the cluster has a schedule of backups.
     pub(super) fn changes(&self, has_schedule: bool) -> Vec<HostFinding> {
-        let mut findings = Vec::from_iter(self.of_tokens());
+        let mut findings = Vec::new();
+        findings.extend(self.of_tokens());
         findings.extend(self.of_memory());
         findings.extend(self.of_node_names());
         findings.extend(self.of_sizes());

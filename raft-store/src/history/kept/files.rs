@@ -174,7 +174,7 @@ impl KeptChanges {
 
         for share in self.table.blocks.0.values() {
             let early = share.items.partition_point(|block| is_early(block.last));
-            let mut marks = Vec::from_iter(share.lost);
+            let mut marks: Vec<_> = share.lost.into_iter().collect();
             marks.extend(share.items.range(..early).next_back().map(|block| block.last));
 
             if let Some(block) = share.items.get(early) {

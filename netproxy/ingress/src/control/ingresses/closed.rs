@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use netproxy::views::{UntypedObject, items, text};
 
+use super::entrance::places_of;
 use super::paths::IngressPath;
-use super::rules::places_of;
 use crate::config::{CompiledConfig, PathKind, RouteConfig, RouteMatch, RouteRule};
 use crate::control::context::PlanContext;
 use crate::control::{budget, shares, traits};

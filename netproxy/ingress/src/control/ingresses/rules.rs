@@ -8,10 +8,11 @@ use json_tree::Value;
 use netproxy::views::{items, text};
 
 use super::IngressCompiler;
+use super::entrance::places_of;
 use super::neighbours::{CLOSED_BY_NEIGHBOUR, HostOptions};
 use super::paths::{IngressPath, PathContext};
 use crate::config::{
-    ACME_PATH, BackendConfig, Canary, INGRESS, ListenerConfig, PathKind, RouteConfig, RouteMatch, RouteRule,
+    ACME_PATH, BackendConfig, Canary, ListenerConfig, PathKind, RouteConfig, RouteMatch, RouteRule,
 };
 use crate::control::annotations::UNSUPPORTED;
 use crate::control::claims::wildcard;
@@ -20,19 +21,6 @@ use crate::control::traits;
 
 /// The beginning of the names of the Services with which cert-manager answers challenges.
 const SOLVER: &str = "cm-acme-http-solver-";
-
-/// The listeners of the entrance of all Ingresses.
-pub fn listeners() -> [ListenerConfig; 2] {
-    [(80, false), (443, true)].map(|(port, is_tls)| ListenerConfig {
-        address: (INGRESS.to_owned(), port),
-        is_tls,
-        ..ListenerConfig::default()
-    })
-}
-
-pub fn places_of(host: &str) -> [(ListenerConfig, String); 2] {
-    listeners().map(|listener| (listener, host.to_owned()))
-}
 
 impl IngressCompiler<'_> {
     pub(super) fn routes(&mut self) -> Result<Vec<RouteConfig>, PlanProblem> {

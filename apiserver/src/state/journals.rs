@@ -1,6 +1,6 @@
 //! Lets the crate `journal` read and write the objects of this server.
 
-use crate::state::ApiServerState;
+use super::ApiServerState;
 use journal::{Journal, ObjectCodec};
 use mvcc::{Key, StoredObject, View};
 use schema::Tree;
