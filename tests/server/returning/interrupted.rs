@@ -5,6 +5,7 @@ use std::process::Stdio;
 use anyhow::{Context, Result, ensure};
 use http::Method;
 use serde_json::json;
+use tests::api::ApiAccess;
 use tests::cluster::kontiki;
 use tests::server::{LOOPBACK, ServerProcess};
 use tests::wait::{Wait, until};
@@ -54,7 +55,8 @@ async fn a_server_completes_a_large_undelete_after_its_crash() -> Result<()> {
 
     server.serve(server.with_flags(&LOOPBACK)?)?;
     server.ready().await?;
-    server.ask("volume wait")?;
+    let access = ApiAccess::read(&server.endpoint.kubeconfig)?;
+    server.with_data(&format!("volume wait --server https://{}", access.address()))?;
 
     let secrets = server.must(Method::GET, SECRETS, None).await?;
     let secrets = secrets["items"].as_array().context("items")?;
