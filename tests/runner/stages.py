@@ -80,7 +80,7 @@ UNIT = Stage(
         Part(
             'long-archive',
             shows='the requests of a restore from an archive of six hours',
-            steps=[cargo_test('--lib -- --nocapture a_restore_requests_what_it_needs_once', KONTIKI_FULL='1')],
+            steps=[cargo_test('--lib -- --nocapture reader::tests::', KONTIKI_FULL='1')],
         ),
         Part(
             'mutations',
