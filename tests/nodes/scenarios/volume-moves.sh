@@ -106,8 +106,20 @@ inside legacy 'rm /v/large'
 once '*default/old is converted on *' 0 volume move old --to "$(node_of old)"
 shows '/var/*/mount/data' field "pv/$(volume old)" .spec.local.path
 shows 'kept' inside legacy 'cat /v/file'
-remove pod legacy
 kubectl annotate pvc old kontiki.local/backup-interval=never >/dev/null
+
+# The volume has more than the servers know, as after a restore of the objects to before an enlargement. A copy makes room for that.
+sum=$(inside legacy 'dd if=/dev/urandom of=/v/large bs=1M count=14 2>/dev/null; md5sum /v/large')
+change "pv/$(volume old)" '{capacity: {storage: 2Mi}}'
+apply v1 PersistentVolumeClaim roomy 'spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 2Mi}},
+    dataSource: {kind: PersistentVolumeClaim, name: old}}'
+user roomy roomy
+shows "$sum" inside roomy 'md5sum /v/large'
+remove pod/roomy pvc/roomy
+once '*old gets the size [34]?Mi, because its data did not fit*' 0 volume move old
+runs legacy
+shows "$sum" inside legacy 'md5sum /v/large'
+remove pod legacy
 
 # A clone has the data of its source, and is independent of it.
 claim twin 'dataSource: {kind: PersistentVolumeClaim, name: data-db-0}'
