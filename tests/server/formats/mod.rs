@@ -146,9 +146,18 @@ async fn opens(archive: &Path) -> Result<usize> {
     let folder = tempfile::tempdir()?;
     let server = start(archive, folder.path())?;
 
-    compare_all(&server, &recorded)
+    let compared = compare_all(&server, &recorded)
         .await
-        .with_context(|| server.log())
+        .with_context(|| server.log())?;
+
+    // The later ones were founded with short tokens.
+    let extends_tokens = archive.ends_with("1.tar.gz");
+
+    keeps_its_tokens(&server, extends_tokens)
+        .await
+        .with_context(|| server.log())?;
+
+    Ok(compared)
 }
 
 /// Compares every recorded object with the one that the server has, and returns their number.
@@ -161,15 +170,19 @@ async fn compare_all(server: &ServerProcess, recorded: &BTreeMap<Kind, Objects>)
         compare(objects, &served).with_context(|| format!("{} {}", kind.0, kind.1))?;
     }
 
-    keeps_its_tokens(&mut api).await?;
     Ok(recorded.values().map(BTreeMap::len).sum())
 }
 
 /// The pods of an earlier version have its defaults for tokens, which become ordinary settings.
-async fn keeps_its_tokens(api: &mut ApiConnection) -> Result<()> {
+async fn keeps_its_tokens(server: &ServerProcess, extends_tokens: bool) -> Result<()> {
+    let mut api = server.api().await?;
     let path = "/api/v1/namespaces/kube-system/configmaps/kontiki-settings";
-    let expected = serde_json::json!({"ecdsa-tokens": "false", "extend-token-expiration": "true"});
-    let are_stored = async || Ok(get(api, path).await?["data"] == expected);
+    let extension = extends_tokens.to_string();
+
+    let are_stored = async || {
+        let data = &get(&mut api, path).await?["data"];
+        Ok(data["ecdsa-tokens"] == "false" && data["extend-token-expiration"] == extension.as_str())
+    };
 
     Wait::MINUTE
         .every_ms(50)
