@@ -18,7 +18,7 @@ leave() {
 trap leave EXIT
 
 # The pods stay on a disk that is too full for the history.
-export KONTIKI_KUBELET_CONFIG=$DISK/kubelet.yaml
+export KONTIKI_KUBELET_CONFIG=$FOLDER/full-disk.yaml
 echo '{apiVersion: kubelet.config.k8s.io/v1beta1, kind: KubeletConfiguration, imageGCHighThresholdPercent: 100,
   evictionHard: {nodefs.available: 32Mi, imagefs.available: 32Mi}}' >"$KONTIKI_KUBELET_CONFIG"
 port=$(python3 -c 'import socket; s = socket.socket(); s.bind(("127.0.0.1", 0)); print(s.getsockname()[1])')
