@@ -268,11 +268,18 @@ impl<'a> VolumeSession<'a> {
             })
         };
 
+        // Admission protects the name, and not the label.
+        let is_record = |map: &Value| {
+            let name = map["metadata"]["name"].as_str();
+            name.is_some_and(|name| name.starts_with(OPERATION))
+        };
+
         let mut step = None;
 
-        while !ask("cannot read the operations", PATIENCE[1], &listing)
+        while ask("cannot read the operations", PATIENCE[1], &listing)
             .await?
-            .is_empty()
+            .iter()
+            .any(is_record)
         {
             step.get_or_insert_with(|| self.progress.step("restoring the objects"));
             sleep(POLL_EVERY).await;
