@@ -73,6 +73,9 @@ remove statefulset db
 
 # The whole cluster comes back with its keys, so the old kubeconfig works.
 admin backup export-keys "$FOLDER/keys"
+PATIENCE=0 shows '*the cluster of this backup still runs*' ends 7 on server-0 "$KONTIKI" restore --cluster \
+    --from "$FOLDER/backups" --keys "$FOLDER/keys" --at latest --data-dir "$FOLDER/twin"
+[ ! -e twin/server ]
 cluster kill server-0
 shows '*never replaces*' ends 7 "$KONTIKI" restore --cluster --from backups --keys keys --at "$moment" --data-dir server-0
 rm -r server-0/server
