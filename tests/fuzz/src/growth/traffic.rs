@@ -340,12 +340,15 @@ impl Cluster {
     }
 
     fn start_ingress(&self) {
+        let node = "proxy".to_owned();
+        self.create("/api/v1/nodes", &json!({"metadata": {"name": node}}));
+
         let _entered = self.server.runtime.enter();
 
         let client =
             controller_runtime::Client::new(kube::Client::new(self.server.client.clone(), "default"));
 
-        let options = ingress::IngressProxyOptions {
+        let options = || ingress::IngressProxyOptions {
             addresses: vec![LOOPBACK],
             node_ports: OpenRanges::new([IpRange::around(LOOPBACK, 8)]),
             logs_requests: false,
@@ -353,7 +356,7 @@ impl Cluster {
         };
 
         tokio::spawn(ingress::control(client.clone(), CancellationToken::new()));
-        tokio::spawn(ingress::serve(client, options, CancellationToken::new()));
+        tokio::spawn(ingress::serve(client, node, options, CancellationToken::new()));
     }
 
     fn node_port(&self, port: u16) -> Option<u16> {
