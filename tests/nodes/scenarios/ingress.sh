@@ -81,7 +81,7 @@ shows '*Forbidden*serves no Ingress*' as_agent -n kontiki-ingress get secrets
 shows '*not allowed to modify labels*' as_agent label node agent-0 $excluded-
 shows '*stopping its ingress proxy*' cat agent-0/kontiki.log
 kubectl create ingress plain --rule 'plain.example/*=web:80' >/dev/null
-shows 'web' kubectl exec api -- wget -qO- -T 2 --header 'Host: plain.example' http://172.30.0.1/
+shows 'web' kubectl exec api -- timeout 2 wget -qO- --header 'Host: plain.example' http://172.30.0.1/
 remove ingress plain
 kubectl label node agent-0 $excluded- >/dev/null
 shows 'web' shop https://shop.example -u ada:right
@@ -107,6 +107,7 @@ define GatewayClass gatewayclasses Cluster v1
 define HTTPRoute httproutes Namespaced v1
 define GRPCRoute grpcroutes Namespaced v1
 define ReferenceGrant referencegrants Namespaced v1beta1
+define UDPRoute udproutes Namespaced v1
 define Gateway gateways Namespaced v1
 shows 'True' field gatewayclass/kontiki '.status.conditions[0].status'
 kubectl create namespace team >/dev/null
@@ -144,6 +145,28 @@ apply $group/v1 GatewayClass kontiki 'spec: {controllerName: kontiki.local/ingre
 shows 'True True 1' field gateway/main '.status.conditions[*].status} {..attachedRoutes'
 kubectl create ingress last --rule 'last.example/*=web:80' >/dev/null
 shows '172.30.0.*' field ingress/last '.status.loadBalancer.ingress[*].ip'
+
+# A second Gateway shares port 80 of the nodes with the Ingress, and has a UDP port of its own.
+apply $group/v1 Gateway second "spec: {gatewayClassName: kontiki,
+    listeners: [{name: web, port: 80, protocol: HTTP}, {name: echo, port: 7, protocol: UDP}]}"
+parents="parentRefs: [{group: $group, kind: Gateway, name: second}]"
+apply $group/v1 HTTPRoute moved "spec: {$parents, hostnames: [moved.example],
+    rules: [{backendRefs: [{group: '', kind: Service, name: api, port: 80}]}]}"
+shows 'api' shop moved.example
+shows 'web' shop last.example
+apply v1 Service echo 'spec: {ports: [{port: 7, protocol: UDP}]}'
+apply discovery.k8s.io/v1 EndpointSlice 'echo, labels: {kubernetes.io/service-name: echo}' \
+    "addressType: IPv4, ports: [{name: '', port: 7007, protocol: UDP}], endpoints: [{addresses: [172.30.0.254]}]"
+apply $group/v1 UDPRoute echo "spec: {$parents, rules: [{backendRefs: [{group: '', kind: Service, name: echo, port: 7}]}]}"
+shows 'returned' outside python3 -c 'import socket
+client, server = [socket.socket(type=socket.SOCK_DGRAM) for _ in range(2)]
+server.bind(("172.30.0.254", 7007))
+client.connect(("172.30.0.101", 7))
+client.settimeout(3)
+server.settimeout(3)
+client.send(b"returned")
+server.sendto(*server.recvfrom(64))
+print(client.recv(64).decode())'
 
 # The server waits ten seconds for a request that does not end. `stop` gave up at the same moment.
 exec {body}> >(kubectl create --raw /api/v1/namespaces/default/configmaps -f - -v=8 >slow.log 2>&1)
