@@ -214,7 +214,7 @@ fn literal_start(pattern: &str) -> &str {
     let (start, rest) = pattern.split_at(pattern.find(SPECIAL).unwrap_or(pattern.len()));
 
     // These can make the last character optional.
-    if rest.starts_with(['?', '*', '{']) {
+    if ["?", "*", "{0", "{,"].iter().any(|sign| rest.starts_with(sign)) {
         start.char_indices().last().map_or("", |(at, _)| &start[..at])
     } else {
         start
