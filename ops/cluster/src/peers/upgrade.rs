@@ -280,11 +280,11 @@ mod tests {
 
     #[test]
     fn a_node_of_another_release_prevents_the_commit() {
-        let converter = apiserver::transfer::StorageConverter::new(std::sync::Arc::new(
+        let mut converter = apiserver::transfer::StorageConverter::new(std::sync::Arc::new(
             access::seal::Keyring::generate(&mut access::seal::OsRandom),
         ));
 
-        let checked = |versions: &[&str]| {
+        let mut checked = |versions: &[&str]| {
             let mut entries = Vec::new();
 
             for (version, number) in versions.iter().zip(1..) {
@@ -293,7 +293,8 @@ mod tests {
                     "status": {"nodeInfo": {"kubeletVersion": version}},
                 });
 
-                let object = converter.object(&converter.adopt(node).unwrap()).unwrap();
+                let adopted = converter.adopt(node).unwrap();
+                let object = converter.object(&adopted).unwrap();
                 let revision = raft_store::Revision(number);
                 entries.push(raft_store::Entry::new(object, revision, revision).into());
             }
