@@ -11,8 +11,9 @@ use std::collections::BTreeSet;
 use tower::Service as _;
 use values::percent;
 
-/// The number of objects in one response.
-const PAGE: usize = 500;
+/// The most objects in one response, and their bytes. A response is in memory twice, as text and as a tree.
+const PAGE_MAX: usize = 500;
+const PAGE_BYTES_MAX: usize = 4 << 20;
 /// The only form in which a server without the keys lists encrypted objects.
 const METADATA_ONLY: &str = "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1";
 
@@ -97,12 +98,17 @@ impl ApiServer {
         );
 
         let path = path(kind);
+        let view = self.inner.store.view();
+        let objects = view.list(&kind.stored_as, None, None);
+        let largest = objects.map(|entry| entry.object.bytes.len()).fold(1, usize::max);
+        let limit = (PAGE_BYTES_MAX / largest).clamp(1, PAGE_MAX);
+
         let mut token = String::new();
         let mut count = 0;
         let failed = |error: &dyn std::fmt::Display| format!("cannot list {path}: {error}");
 
         loop {
-            let request = http::Request::get(format!("{path}?limit={PAGE}&continue={token}"))
+            let request = http::Request::get(format!("{path}?limit={limit}&continue={token}"))
                 .header(http::header::ACCEPT, accept)
                 .body(Body::empty());
 
