@@ -5,7 +5,9 @@ use crate::filters::bodies;
 use crate::resources::catalog::ServedKind;
 use crate::resources::status::ApiError;
 use crate::resources::storage::codec::{ResponseContent, StorageCodec};
-use access::node::{EXCLUDED_FROM_BALANCERS, NodeRelations, PodFilter, PodLookup, RelatedKind, RelationGraph};
+use access::node::{
+    EXCLUDED_FROM_BALANCERS, NodeRelations, PodFilter, PodLookup, RelatedKind, RelationGraph,
+};
 use memchr::memmem::Finder;
 use mvcc::Entry;
 use raft_store::Store;
