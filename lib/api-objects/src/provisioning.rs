@@ -248,7 +248,7 @@ mod tests {
                 json!(["noexec"]),
                 None,
                 0,
-                "noexec of the class has no effect without",
+                "noexec of the class has no effect on a node",
             ),
         ] {
             let class = json!({"mountOptions": options});
