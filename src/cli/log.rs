@@ -11,7 +11,7 @@ use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
 
 /// The crates of this project, as targets of log messages. A filter matches the beginning of a target, so `kontiki` also selects
 /// the crates in `ops/`, whose names begin with it.
-const OWN: [&str; 30] = [
+const OWN: [&str; 31] = [
     "kontiki",
     "access",
     "acme",
@@ -25,6 +25,7 @@ const OWN: [&str; 30] = [
     "cron",
     "dialer",
     "durable",
+    "journal",
     "json_tree",
     "k8s",
     "kinds",
