@@ -125,7 +125,7 @@ async fn the_proxy_protocol_is_required_of_the_balancers_and_refused_of_others()
     );
 
     expect(
-        &cluster.get_secure("y.example", None, "/").await,
+        &cluster.get_secure("y.example", None, "y.example/").await,
         "404",
         "a name without a certificate",
     );
