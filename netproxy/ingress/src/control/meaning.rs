@@ -96,6 +96,7 @@ const RESTRICTING: &[&str] = &[
 /// Parts of names whose absence admits no further client, and sends no request to another backend.
 const TUNING: &[&str] = &[
     "-redirect-code",
+    "access-log",
     "affinity",
     "app-root",
     "body-size",
@@ -121,7 +122,6 @@ const TUNING: &[&str] = &[
     "lb-method",
     "limit-rate",
     "load-balance",
-    "-log",
     "managed-certificates",
     "max-temp-file-size",
     "mirror-",
@@ -136,6 +136,7 @@ const TUNING: &[&str] = &[
     "proxy-redirect-",
     "retries",
     "retry",
+    "rewrite-log",
     "service-upstream",
     "session-cookie-",
     "ssl-cert",
@@ -154,6 +155,17 @@ const TUNING: &[&str] = &[
     "use-port-in-redirects",
     "websocket",
     "x-forwarded-prefix",
+];
+
+/// Parts of names, and values, that outweigh a part in [`TUNING`], as in `load-balancer-scheme: internal`.
+const NEVER_TUNING: &[&str] = &[
+    "client-ssl",
+    "internal",
+    "login",
+    "private",
+    "security",
+    "snippet",
+    "verify",
 ];
 
 /// Like [`TUNING`], for names that would otherwise count as restricting or as transport.
@@ -230,7 +242,9 @@ impl AnnotationMeaning {
         }
 
         let is_off = matches!(value.as_str(), "false" | "off" | "none") && !has_part(&key, PERMITTING);
-        let is_tuning = has_part(&key, TUNING) && !is_restricting(&key) && !key.contains("snippet");
+        let is_doubtful =
+            is_restricting(&key) || has_part(&key, NEVER_TUNING) || NEVER_TUNING.contains(&&*value);
+        let is_tuning = has_part(&key, TUNING) && !is_doubtful;
 
         if is_off || is_tuning {
             Self::Tuning
@@ -381,6 +395,8 @@ mod tests {
                 "ingress.pomerium.io/allow_public_unauthenticated_access=false",
                 "k8s.apisix.apache.org/plugin-config-name=keys",
                 "konghq.com/plugins=key-auth",
+                "ingress.example/login-timeout=60",
+                "networking.gke.io/load-balancer-type=Internal",
                 "networking.gke.io/v1beta1.FrontendConfig=shop",
                 "nginx.ingress.kubernetes.io/enable-global-auth=true",
                 "nginx.ingress.kubernetes.io/whitlist-sourcerange=192.0.2.1",
@@ -405,6 +421,7 @@ mod tests {
                 "konghq.com/strip-path=false",
                 "kubernetes.io/ingress.allow-http=true",
                 "nginx.ingress.kubernetes.io/cors-allow-credentials=false",
+                "nginx.ingress.kubernetes.io/enable-access-log=true",
                 "nginx.ingress.kubernetes.io/enable-global-auth=false",
                 "nginx.ingress.kubernetes.io/proxy-buffer-size=16k",
                 "nginx.ingress.kubernetes.io/whitelist-source-range=0.0.0.0/0,::/0",
