@@ -62,7 +62,9 @@ pub fn gateway(context: &PlanContext<'_>, gateway: &Arc<CachedObject>) -> Config
     let mut of_sets = Vec::new();
     let mut attached_sets = 0;
 
-    for set in sets.iter().filter(|_| refusal.is_none()) {
+    let attachable = if refusal.is_none() { &sets[..] } else { &[] };
+
+    for set in attachable {
         if of_sets.len() + set.listeners().len() > SET_LISTENERS_MAX {
             let key = set.object.metadata.key();
             let why = format!(

@@ -301,7 +301,9 @@ pub fn status_by_parent(
             condition(context, before, "ResolvedRefs", unresolved.as_ref()),
         ];
 
-        if let (None, Some((reason, why))) = (&detached, &partial) {
+        if detached.is_none()
+            && let Some((reason, why)) = &partial
+        {
             conditions.push(stated(context, before, "PartiallyInvalid", (true, reason, why)));
         }
 

@@ -72,7 +72,9 @@ pub fn route(context: &PlanContext<'_>, kind: PlanInputKind, route: &UntypedObje
         attached.closed()
     });
 
-    if let (None, Some((position, (reason, why)))) = (&refusal, compiler.closed.first_key_value()) {
+    if refusal.is_none()
+        && let Some((position, (reason, why))) = compiler.closed.first_key_value()
+    {
         if compiler.closed.len() == items(&route.spec["rules"]).len() {
             refusal = Some((*reason, format!("all rules answer 503; {why}")));
         } else {
