@@ -254,7 +254,7 @@ fn compiled(
             .iter()
             .any(|other| other.address == address && other.host == host);
 
-        if let Some(&is_tls) = open_ports.get(&address).filter(|_| !is_taken) {
+        if !is_taken && let Some(&is_tls) = open_ports.get(&address) {
             config.listeners.push(ListenerConfig {
                 address,
                 host,

@@ -54,7 +54,7 @@ impl<'a> CheckedListener<'a> {
             refusal: conflict
                 .clone()
                 .or_else(|| check_settings(owner, given, config.as_ref()).err()),
-            config: config.filter(|_| conflict.is_none()),
+            config: if conflict.is_none() { config } else { None },
             secret: None,
             clients: None,
             unresolved: None,
@@ -116,7 +116,11 @@ impl<'a> CheckedListener<'a> {
 
     /// Adds its certificate, or closes it if the configuration would be too large. Listeners of one port share a copy of a certificate.
     pub fn add_certificate(&mut self, config: &mut CompiledConfig, budget: &mut ConfigBudget) {
-        let (Some(listener), Some(secret), true) = (&self.config, &self.secret, self.is_served()) else {
+        if !self.is_served() {
+            return;
+        }
+
+        let (Some(listener), Some(secret)) = (&self.config, &self.secret) else {
             return;
         };
 

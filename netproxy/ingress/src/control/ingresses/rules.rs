@@ -186,7 +186,10 @@ impl IngressCompiler<'_> {
                     .binary_search_by(|other| other.as_str().cmp(host))
                     .is_err();
 
-            let Some(root) = root.filter(|_| is_own && self.host_options(host).is_open()) else {
+            let can_pass = root.is_some() && is_own && self.host_options(host).is_open();
+            let root = if can_pass { root } else { None };
+
+            let Some(root) = root else {
                 self.is_closed = true;
                 let why = "needs rules with the path / and a host that belongs to this namespace and that no other Ingress protects";
 
