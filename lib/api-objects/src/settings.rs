@@ -47,7 +47,7 @@ impl RemovedSetting {
         REMOVED.into_iter().find(|setting| setting.name == name)
     }
 
-    /// What the user who sets it is told.
+    /// The message for a user who sets it.
     pub fn explanation(self) -> String {
         format!("the setting {} was removed: {}", self.name, self.rule)
     }

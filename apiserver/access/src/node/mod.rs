@@ -66,7 +66,12 @@ pub trait RelationGraph {
 /// Returns why a request of a node is refused whatever its roles allow.
 pub fn refusal(graph: &dyn RelationGraph, user: &UserInfo, request: &RequestAttributes) -> Option<String> {
     let is_for_keys = request.namespace == INGRESS_NAMESPACE && request.resource == "secrets";
-    let node = identity(user).filter(|_| is_for_keys)?;
+
+    if !is_for_keys {
+        return None;
+    }
+
+    let node = identity(user)?;
 
     if graph.serves_ingresses(node) {
         return None;

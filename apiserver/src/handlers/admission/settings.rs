@@ -96,7 +96,9 @@ fn conflicts(
     }
 
     for (name, _) in tree::entries_at(object, "data") {
-        if let Some(removed) = RemovedSetting::named(name).filter(|_| is_new(&name)) {
+        if let Some(removed) = RemovedSetting::named(name)
+            && is_new(&name)
+        {
             review.context.warnings.add(removed.explanation());
         }
     }
