@@ -18,11 +18,11 @@ pub fn inject(injection: &mut FaultInjection<'_>) -> Result<InjectionOutcome> {
     bed.start(&[victim])?;
     let effect = injection.hold();
 
-    // The directory is a mount point.
+    // The directory is a mount point. The copy is synced like a restored disk, or a later power cut would empty its files.
     bed.kill(victim)?;
     kontiki.script(
         victim,
-        "find $data -mindepth 1 -delete && cp -a earlier/. $data && rm -r earlier",
+        "find $data -mindepth 1 -delete && cp -a earlier/. $data && sync -f $data && rm -r earlier",
     )?;
 
     // It is ready only when it has caught up.
