@@ -4,12 +4,13 @@
 
 mod families;
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use controller_runtime::WorkQueue;
 use controller_runtime::queue::WorkQueueMetrics;
+use parking_lot::Mutex;
 use values::metrics::{Histogram, MILLISECONDS, MetricsPage};
 
 use self::families::MetricFamilies;
@@ -166,8 +167,8 @@ impl ControllerMetrics {
         self.0.families.clear_gauges();
     }
 
-    fn queues(&self) -> std::sync::MutexGuard<'_, Vec<(&'static str, WorkQueue)>> {
-        self.0.queues.lock().unwrap_or_else(PoisonError::into_inner)
+    fn queues(&self) -> parking_lot::MutexGuard<'_, Vec<(&'static str, WorkQueue)>> {
+        self.0.queues.lock()
     }
 
     /// Writes the metrics of the controllers: their own, and those of their work queues.

@@ -4,9 +4,10 @@
 //! begin again after an outage. The controllers of a new leader start without timers, but a leader also keeps its term
 //! while it has no quorum or its process is paused. Changes of the wall clock have no effect.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 /// Time between two calls of [`ClusterUptime::confirm`] while the server works.
@@ -69,6 +70,6 @@ impl ClusterUptime {
     }
 
     fn lock(&self) -> MutexGuard<'_, UptimePeriod> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }

@@ -1,12 +1,11 @@
 //! The open HTTP-01 challenges of ACME (RFC 8555, section 8.3). The leader writes them into one Secret, and the ingress proxy
 //! of every node answers them.
 
-use std::sync::{PoisonError, RwLock};
-
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use controller_runtime::CacheChange;
 use json_tree::{Value, json};
+use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
 
 use crate::views::UntypedObject;
@@ -43,14 +42,14 @@ impl AcmeChallenges {
     pub fn on_change(&self, change: &CacheChange<'_, UntypedObject>) {
         if change.latest().metadata.name == SECRET {
             let open = change.new.and_then(|secret| decode(secret)).unwrap_or_default();
-            *self.0.write().unwrap_or_else(PoisonError::into_inner) = open;
+            *self.0.write() = open;
         }
     }
 
     /// The body for a request that belongs to an open challenge. Other tokens may be those of another client of ACME.
     pub fn answer(&self, host: &str, path: &str) -> Option<String> {
         let token = path.strip_prefix(PATH)?;
-        let open = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let open = self.0.read();
 
         open.iter()
             .find(|open| open.token == token && open.host == host)

@@ -6,10 +6,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use controller_runtime::{CacheChange, Client, ObjectMetadata, ObjectView, ResourceType, WatchSource};
+use parking_lot::Mutex;
 use serde::Deserialize;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -128,7 +129,7 @@ impl ForeignPods {
     }
 
     fn update(&self, change: impl FnOnce(&mut PodAddresses)) {
-        let mut by_pod = self.0.by_pod.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut by_pod = self.0.by_pod.lock();
         change(&mut by_pod);
         let new = self.foreign(by_pod.addresses());
 

@@ -10,10 +10,11 @@ use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::os::fd::{AsFd, AsRawFd as _, OwnedFd, RawFd};
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{self as unix, UnixDatagram};
-use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use nix::sys::socket::{ControlMessage, MsgFlags, sendmsg};
+use parking_lot::{Mutex, MutexGuard};
 use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SocketType};
 
 use crate::model::Protocol;
@@ -117,7 +118,7 @@ pub fn keep_listeners(ports: &BTreeSet<u16>) {
 
 fn store_of_process() -> Option<MutexGuard<'static, SocketStore>> {
     let store = STORE_OF_PROCESS.get()?;
-    Some(store.lock().unwrap_or_else(PoisonError::into_inner))
+    Some(store.lock())
 }
 
 type SocketKey = (Protocol, SocketAddr);

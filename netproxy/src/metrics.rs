@@ -3,9 +3,10 @@
 //! Upstream: `pkg/proxy/metrics`.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, UNIX_EPOCH};
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 use values::metrics::{Histogram, MILLISECONDS, MetricsPage};
 
@@ -194,7 +195,7 @@ impl ProxyMetrics {
     }
 
     fn progress(&self) -> MutexGuard<'_, UpdateProgress> {
-        self.0.progress.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.progress.lock()
     }
 
     pub(crate) fn dns(&self) -> Arc<DnsMetrics> {

@@ -5,9 +5,9 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 
 /// How long a failure lasts before it is reported. A firewall that restarts refuses changes for a moment.
@@ -88,7 +88,7 @@ pub fn lasting() -> Vec<(NetworkProblem, String)> {
 }
 
 fn record() -> MutexGuard<'static, ProblemLog> {
-    RECORD.lock().unwrap_or_else(PoisonError::into_inner)
+    RECORD.lock()
 }
 
 fn shortened(detail: &dyn Display) -> String {

@@ -4,7 +4,6 @@ mod capacity;
 mod fair_semaphore;
 
 use std::net::IpAddr;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 pub use capacity::{CapacityHold, CapacityPool, MemoryCharge};
 pub use fair_semaphore::{FairPermit, FairSemaphore};
@@ -17,8 +16,4 @@ pub fn network(client: IpAddr) -> IpAddr {
         client if client.is_ipv4() => client,
         client => IpRange::around(client, 64).first(),
     }
-}
-
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -23,9 +23,9 @@ mod tree;
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 
 use k8s_openapi::api::core::v1::Pod;
+use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 
 use crate::model::limits::CgroupLimits;
@@ -349,7 +349,7 @@ impl Cgroups {
         let sum = |pods: &BTreeMap<String, i128>| resources::shares(pods.values().sum());
 
         let (before, mut shares) = {
-            let mut pods = self.burstable.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut pods = self.burstable.lock();
             let before = sum(&pods);
             change(&mut pods);
             (before, sum(&pods))
@@ -369,7 +369,7 @@ impl Cgroups {
             self.apply(&self.names.level(QosClass::Burstable), &limits)
                 .await?;
 
-            let newest = sum(&self.burstable.lock().unwrap_or_else(PoisonError::into_inner));
+            let newest = sum(&self.burstable.lock());
 
             if newest == shares {
                 return Ok(());

@@ -1,8 +1,9 @@
 //! The state that all workers of one agent share.
 
-use std::sync::{Arc, Mutex, RwLock};
+use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Container, Pod};
+use parking_lot::{Mutex, RwLock};
 use proto::cri::LinuxContainerResources;
 use tokio::sync::{Notify, watch};
 

@@ -406,7 +406,7 @@ async fn build_context(
 
     // The node's status follows later changes.
     let status = runtime.status().await.unwrap_or_default();
-    let support = std::sync::RwLock::new(runtime::support::RuntimeSupport::of(&status));
+    let support = parking_lot::RwLock::new(runtime::support::RuntimeSupport::of(&status));
 
     AgentContext {
         options,

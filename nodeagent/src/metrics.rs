@@ -7,11 +7,12 @@ pub(crate) mod probes;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
+use parking_lot::Mutex;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use tokio_util::sync::CancellationToken;
@@ -178,30 +179,20 @@ impl std::fmt::Debug for AgentMetrics {
 impl AgentMetrics {
     /// The directory in which the runtime keeps its images, once it has named it.
     pub fn images_dir(&self) -> Option<std::path::PathBuf> {
-        self.0
-            .images_dir
-            .lock()
-            .unwrap_or_else(std::sync::PoisonError::into_inner)
-            .clone()
+        self.0.images_dir.lock().clone()
     }
 
     pub(crate) fn set_images_dir(&self, dir: &std::path::Path) {
-        *self
-            .0
-            .images_dir
-            .lock()
-            .unwrap_or_else(std::sync::PoisonError::into_inner) = Some(dir.to_owned());
+        *self.0.images_dir.lock() = Some(dir.to_owned());
     }
 
     /// Why the node can start no sandbox, if that is so.
     pub fn sandbox_problem(&self) -> Option<String> {
-        let problem = self.0.sandbox_problem.lock();
-        problem.unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.sandbox_problem.lock().clone()
     }
 
     pub(crate) fn set_sandbox_problem(&self, why: Option<String>) {
-        let problem = self.0.sandbox_problem.lock();
-        *problem.unwrap_or_else(PoisonError::into_inner) = why;
+        *self.0.sandbox_problem.lock() = why;
     }
 
     /// Sets the node whose pods are counted.
@@ -227,7 +218,7 @@ impl AgentMetrics {
             Timestamp::from_second(certificate.validity().not_after.timestamp()).ok()
         });
 
-        *self.0.expiry.lock().unwrap_or_else(PoisonError::into_inner) = expiry;
+        *self.0.expiry.lock() = expiry;
     }
 
     /// Counts a call of a method such as `/runtime.v1.RuntimeService/Version`.
@@ -246,16 +237,12 @@ impl AgentMetrics {
     /// Counts a list of all sandboxes and containers that has succeeded.
     pub(crate) fn listed(&self, took: Duration) {
         self.0.lists.observe(took);
-        *self.0.listed_at.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+        *self.0.listed_at.lock() = Some(Instant::now());
     }
 
     /// The time since the last list; `None` before the first one.
     pub(crate) fn since_list(&self) -> Option<Duration> {
-        self.0
-            .listed_at
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .map(|at| at.elapsed())
+        self.0.listed_at.lock().map(|at| at.elapsed())
     }
 
     /// Counts the start of a pod, or a failure during it, if the pod has a user namespace.
@@ -305,13 +292,7 @@ impl AgentMetrics {
                     end.exit_code
                 );
 
-                *self
-                    .0
-                    .terminations
-                    .lock()
-                    .unwrap_or_else(PoisonError::into_inner)
-                    .entry(labels)
-                    .or_default() += 1;
+                *self.0.terminations.lock().entry(labels).or_default() += 1;
             }
         }
     }
@@ -355,7 +336,7 @@ impl AgentMetrics {
 
         self.0.starts.write(name, "", out);
         self.0.evictions.write(out);
-        let expiry = *self.0.expiry.lock().unwrap_or_else(PoisonError::into_inner);
+        let expiry = *self.0.expiry.lock();
 
         if let Some(expiry) = expiry {
             let name = "kubelet_certificate_manager_server_ttl_seconds";
@@ -366,13 +347,7 @@ impl AgentMetrics {
         let name = "kubelet_terminated_containers_total";
         out.family(name, "counter", "Number of containers that have ended.");
 
-        for (labels, count) in self
-            .0
-            .terminations
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .iter()
-        {
+        for (labels, count) in self.0.terminations.lock().iter() {
             out.sample(name, labels, count);
         }
 

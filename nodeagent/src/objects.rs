@@ -10,13 +10,14 @@ pub mod trust_bundles;
 mod watched;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use ::controller_runtime::failure::is_not_found;
 use ::controller_runtime::{Cache, Client, ObjectKey, ResourceType, TypedObject, WatchSource};
 use jiff::{SignedDuration, Timestamp};
 use json_tree::{Value, json};
 use k8s_openapi::api::core::v1::{ConfigMap, Secret, Service, ServiceAccount};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
@@ -213,21 +214,12 @@ impl PodObjectCache {
 
     /// Returns the end of the token that [`PodObjectCache::token`] has returned.
     pub fn token_expiry(&self, key: &TokenKey) -> Option<Timestamp> {
-        self.tokens
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .get(key)
-            .map(|token| token.expires_at)
+        self.tokens.lock().get(key).map(|token| token.expires_at)
     }
 
     /// Returns a token for a pod, from the cache unless it is due for renewal.
     pub async fn token(&self, key: TokenKey, now: Timestamp) -> Result<String, kube::Error> {
-        let known = self
-            .tokens
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .get(&key)
-            .cloned();
+        let known = self.tokens.lock().get(&key).cloned();
 
         if let Some(token) = known.as_ref().filter(|token| now < token.refresh_at) {
             return Ok(token.token.clone());
@@ -237,10 +229,7 @@ impl PodObjectCache {
             Ok(token) => {
                 let text = token.token.clone();
 
-                self.tokens
-                    .lock()
-                    .unwrap_or_else(PoisonError::into_inner)
-                    .insert(key, token);
+                self.tokens.lock().insert(key, token);
 
                 Ok(text)
             }
@@ -299,7 +288,7 @@ impl PodObjectCache {
 
     /// Returns the time at which the first of a pod's tokens has to be renewed.
     pub fn token_refresh_at(&self, pod_uid: &str) -> Option<Timestamp> {
-        let tokens = self.tokens.lock().unwrap_or_else(PoisonError::into_inner);
+        let tokens = self.tokens.lock();
 
         tokens
             .iter()
@@ -315,10 +304,7 @@ impl PodObjectCache {
         self.secrets.forget(pod_uid);
 
         for tokens in [&self.tokens, &self.pull_tokens] {
-            tokens
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .retain(|key, _| key.pod_uid != pod_uid);
+            tokens.lock().retain(|key, _| key.pod_uid != pod_uid);
         }
     }
 }

@@ -11,10 +11,11 @@
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bincode::Options as _;
+use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -205,11 +206,7 @@ impl StateDb {
         let key = full_key::<T>(key);
 
         let work = tasks::spawn_blocking(move || {
-            let _writing = state
-                .0
-                .writing
-                .lock()
-                .unwrap_or_else(std::sync::PoisonError::into_inner);
+            let _writing = state.0.writing.lock();
 
             let old = state.read::<T>(&key)?;
             let new = change(old.as_ref());

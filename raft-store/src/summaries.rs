@@ -2,10 +2,10 @@
 //!
 //! The requests do not involve the engine, so a member also answers while its disk has failed or its state is wrong.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use proto::peer::{SummaryReply, SummaryRequest};
 use tokio::sync::{mpsc, oneshot};
 
@@ -23,13 +23,13 @@ impl SummaryChannel {
     /// Returns the requests from now on. The receiver of an earlier call gets no more.
     pub fn requests(&self) -> mpsc::Receiver<SummaryQuery> {
         let (sender, receiver) = mpsc::channel(WAITING_MAX);
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(sender);
+        *self.0.lock() = Some(sender);
         receiver
     }
 
     /// The summary in the reply is empty if the owner gives none. `now` is the time since 1970.
     pub(crate) async fn answer(&self, request: &SummaryRequest, now: Duration) -> SummaryReply {
-        let owner = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let owner = self.0.lock().clone();
         let (sender, answer) = oneshot::channel();
         let question = (request.message.clone(), sender);
 

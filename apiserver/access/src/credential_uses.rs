@@ -1,9 +1,10 @@
 //! The credentials that clients have shown, so that a rotation can name the clients that still use the old authority or key.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use jiff::Timestamp;
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 
 /// Number of sightings that are remembered between two calls of [`CredentialUses::take`]. This is about 1 MiB.
@@ -98,7 +99,7 @@ impl CredentialUses {
     }
 
     fn known(&self) -> MutexGuard<'_, BTreeMap<(String, String), TimedCredentialUse>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -11,12 +11,11 @@
 //! Random nonces are safe for 2^32 encryptions with one key. The key file has one line per key, `ID BASE64`. The first
 //! key encrypts; all keys decrypt.
 
-use std::sync::{PoisonError, RwLock, RwLockReadGuard};
-
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use aws_lc_rs::hmac;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use parking_lot::{RwLock, RwLockReadGuard};
 
 use crate::pki::hex;
 
@@ -141,8 +140,8 @@ impl Keyring {
 
     /// Uses the keys of another keyring from now on.
     pub fn replace(&self, other: Keyring) {
-        let keys = other.keys.into_inner().unwrap_or_else(PoisonError::into_inner);
-        *self.keys.write().unwrap_or_else(PoisonError::into_inner) = keys;
+        let keys = other.keys.into_inner();
+        *self.keys.write() = keys;
     }
 
     /// Returns the id of the key that encrypts.
@@ -172,7 +171,7 @@ impl Keyring {
     }
 
     fn keys(&self) -> RwLockReadGuard<'_, Vec<EncryptionKey>> {
-        self.keys.read().unwrap_or_else(PoisonError::into_inner)
+        self.keys.read()
     }
 
     /// Returns the ids of all keys. The first one encrypts.
@@ -182,7 +181,7 @@ impl Keyring {
 
     /// Removes the keys with these ids, except the one that encrypts.
     pub fn remove(&self, ids: &[String]) {
-        let mut keys = self.keys.write().unwrap_or_else(PoisonError::into_inner);
+        let mut keys = self.keys.write();
         let current = keys[0].id.clone();
         keys.retain(|key| key.id == current || !ids.contains(&key.id));
     }

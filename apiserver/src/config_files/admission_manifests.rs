@@ -15,7 +15,9 @@ use kinds::{field, write};
 use schema::Tree;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 const GROUP: &str = "admissionregistration.k8s.io";
 
@@ -112,7 +114,7 @@ impl ManifestFolder {
     /// Reads the files again, and returns whether they have changed. After an error, all objects stay as they were.
     pub(crate) fn reload(&self) -> Result<bool, ConfigFileError> {
         let texts = read_files(&self.path)?;
-        let mut known = self.texts.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.texts.lock();
 
         if *known == texts {
             return Ok(false);

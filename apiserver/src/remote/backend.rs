@@ -7,9 +7,11 @@ use http::header::UPGRADE;
 use http::{Request, Response};
 use hyper::body::{Body as _, Incoming};
 use rustls::pki_types::ServerName;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio_rustls::TlsConnector;
+
+use parking_lot::Mutex;
 
 /// Time limit for connecting.
 const CONNECT_MAX: Duration = Duration::from_secs(10);
@@ -108,7 +110,7 @@ impl BackendClient {
 
     /// Takes a connection to an address that is still open.
     fn kept(&self, address: &BackendAddress) -> Option<Http1Sender> {
-        let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut idle = self.idle.lock();
         idle.retain(|(_, sender)| !sender.is_closed());
 
         let at = idle
@@ -129,7 +131,7 @@ impl BackendClient {
             }
 
             let Some(idle) = idle.upgrade() else { return };
-            let mut idle = idle.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut idle = idle.lock();
 
             if idle.len() == IDLE_MAX {
                 idle.remove(0);

@@ -6,7 +6,9 @@
 use mvcc::{ChangeKind, Entry, Interest, Revision, View};
 use raft_store::Store;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 /// Name of EndpointSlices in the store.
 const SLICES: &str = "endpointslices.discovery.k8s.io";
@@ -38,7 +40,7 @@ impl EndpointSliceIndex {
 
     /// The slices of a Service in a recent view.
     pub(crate) fn of<'a>(&self, view: &'a View, namespace: &str, service: &str) -> Vec<&'a Arc<Entry>> {
-        let mut kept = self.names.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut kept = self.names.lock();
 
         let current = kept
             .take()

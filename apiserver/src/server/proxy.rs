@@ -7,8 +7,10 @@ use crate::state::ApiServerState;
 use dialer::proxy::{ClusterAddresses, NoProxy};
 use kinds::tree::{list_at, str_at};
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 pub use crate::remote::proxy::{EgressProxy, EgressRoute};
 
@@ -22,7 +24,7 @@ pub fn set(server: &ApiServer, proxy: Option<EgressProxy>, exceptions: String) {
     let known: Mutex<Option<(Instant, Arc<ClusterAddresses>)>> = Mutex::default();
 
     let cluster = move || {
-        let mut known = known.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = known.lock();
         known.take_if(|(at, _)| at.elapsed() > LIST_AGE_MAX);
         let list = || Arc::new(state.upgrade().map(|state| cluster(&state)).unwrap_or_default());
         known.get_or_insert_with(|| (Instant::now(), list())).1.clone()

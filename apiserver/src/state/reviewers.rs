@@ -17,7 +17,9 @@ use futures::future::BoxFuture;
 use mvcc::View;
 use raft_store::{Env, Store};
 use schema::Tree;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 /// The operation of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -158,11 +160,7 @@ pub(crate) struct NoteLists {
 
 impl ReviewNotes {
     pub(crate) fn warn(&self, text: &str) {
-        self.0
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .warnings
-            .push(text.to_owned());
+        self.0.lock().warnings.push(text.to_owned());
     }
 
     /// Adds an audit annotation. An invalid key is ignored with a log line.
@@ -174,12 +172,12 @@ impl ReviewNotes {
             return;
         }
 
-        let mut noted = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut noted = self.0.lock();
         noted.annotations.push((key.to_owned(), value.to_owned()));
     }
 
     pub(crate) fn into_inner(self) -> NoteLists {
-        self.0.into_inner().unwrap_or_else(PoisonError::into_inner)
+        self.0.into_inner()
     }
 }
 

@@ -7,9 +7,11 @@ use jiff::Timestamp;
 use mvcc::{Revision, View, WriteOrigin};
 use raft_store::RewindSummary;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::{mpsc, oneshot, watch};
+
+use parking_lot::{Mutex, MutexGuard};
 
 /// The state before the first write of a client.
 pub(crate) const START: &str = "start";
@@ -130,7 +132,7 @@ impl SavedStates {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<String, SavedState>> {
-        self.states.lock().unwrap_or_else(PoisonError::into_inner)
+        self.states.lock()
     }
 }
 

@@ -1,10 +1,11 @@
 //! Recognizes a disk, for which several PersistentVolumes may exist, for example after a restore into another namespace.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use api_objects::tree::{int_at, str_at, strings_at};
 use json_tree::Value;
+use parking_lot::{Mutex, MutexGuard};
 use values::csi;
 
 /// Annotation of a VolumeAttachment: the [`names`] of its disk, one in each line. The attachment may outlive its volume.
@@ -166,7 +167,7 @@ impl DiskRegistry {
     }
 
     fn lock(&self) -> MutexGuard<'_, DiskRegistryState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -9,7 +9,7 @@ mod disk;
 mod plan;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use api_objects::tree::str_at;
 use controller_runtime::{
@@ -17,6 +17,7 @@ use controller_runtime::{
     PatchKind, Reconcile, WatchSource, WorkQueue,
 };
 use json_tree::{Value, json};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 use values::csi;
 
@@ -127,10 +128,7 @@ pub(crate) fn start(
 
     caches.attachments.on_change(move |change| {
         if change.new.is_none() {
-            timers
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .remove(&change.latest().metadata.uid);
+            timers.lock().remove(&change.latest().metadata.uid);
         }
     });
 
@@ -532,7 +530,7 @@ impl AttachDetachController {
         let mut since = Instant::now();
 
         if let Some(attachment) = place.attachment {
-            let mut unneeded = self.unneeded.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut unneeded = self.unneeded.lock();
             since = unneeded.remove(&attachment.metadata.uid).unwrap_or(since);
             let waits = place.pods.is_empty() && !is_node_ready;
             unneeded.extend(waits.then(|| (attachment.metadata.uid.clone(), since)));

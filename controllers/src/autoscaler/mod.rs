@@ -16,7 +16,7 @@ mod view;
 mod zero;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use api_objects::tree::str_at;
@@ -27,6 +27,7 @@ use controller_runtime::{
 use json_tree::{Value, json};
 use kinds::gates::GatedBehavior;
 use kinds::selector::ParsedLabelSelector;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 use values::quantity;
 
@@ -114,15 +115,9 @@ impl Reconcile for AutoscalerController {
         let Some(scaler) = self.scalers.get(key) else {
             self.status_written.forget(key);
 
-            self.histories
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .remove(key);
+            self.histories.lock().remove(key);
 
-            self.selectors
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .remove(key);
+            self.selectors.lock().remove(key);
 
             return Ok(Action::AwaitChange);
         };
@@ -301,7 +296,7 @@ impl AutoscalerController {
     }
 
     fn history<T>(&self, scaler: &CachedAutoscaler, change: impl FnOnce(&mut ScalingHistory) -> T) -> T {
-        let mut histories = self.histories.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut histories = self.histories.lock();
         change(histories.entry(scaler.metadata.key()).or_default())
     }
 
@@ -529,7 +524,7 @@ impl AutoscalerController {
 
     /// Keeps the selector of an autoscaler, and returns all autoscalers that select one of the pods.
     fn select(&self, scaler: ObjectKey, selector: ParsedLabelSelector, pods: &[Pod]) -> Vec<ObjectKey> {
-        let mut selectors = self.selectors.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut selectors = self.selectors.lock();
         let namespace = scaler.namespace.clone();
         selectors.insert(scaler, selector);
 

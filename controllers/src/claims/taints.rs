@@ -6,7 +6,7 @@
 mod progress;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use api_objects::tree::{list_at, str_at};
 use controller_runtime::{
@@ -15,6 +15,7 @@ use controller_runtime::{
 };
 use jiff::Timestamp;
 use json_tree::{Value, json};
+use parking_lot::{Mutex, MutexGuard};
 
 use super::plan::{self, IndexedResourceClaim};
 use crate::ControllerContext;
@@ -253,7 +254,7 @@ impl DeviceTaintController {
     }
 
     fn evicted(&self) -> MutexGuard<'_, EvictionsByRule> {
-        self.evicted.lock().unwrap_or_else(PoisonError::into_inner)
+        self.evicted.lock()
     }
 
     async fn evict(&self, pod: &Pod) -> Result<(), kube::Error> {

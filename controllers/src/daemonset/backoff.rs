@@ -1,10 +1,10 @@
 //! The pauses between replacements of failed pods on a node, which grow if the pods fail again soon.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use controller_runtime::ObjectMetadata;
 use jiff::{SignedDuration, Timestamp};
+use parking_lot::{Mutex, MutexGuard};
 
 const FIRST: SignedDuration = SignedDuration::from_secs(1);
 const MAX: SignedDuration = SignedDuration::from_mins(15);
@@ -52,7 +52,7 @@ impl FailureBackoff {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<SetOnNode, ReplacementPause>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -20,7 +20,7 @@ mod trigger;
 mod tests;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use controller_runtime::{
@@ -29,6 +29,7 @@ use controller_runtime::{
     failure,
 };
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 
 use self::hints::{ZoneCpus, ZoneShares};
 use self::report::SliceReporter;
@@ -104,10 +105,7 @@ fn start_slices(
         let name = &change.latest().metadata.name;
         let new = change.new.map(Arc::as_ref);
 
-        let has_changed = node_cpus
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .observe(name, new);
+        let has_changed = node_cpus.lock().observe(name, new);
 
         // The hints of these Services depend on the CPUs of all zones.
         if has_changed {
@@ -487,7 +485,7 @@ impl EndpointSliceController {
             return ZoneShares::new();
         }
 
-        self.cpus.lock().unwrap_or_else(PoisonError::into_inner).shares()
+        self.cpus.lock().shares()
     }
 
     async fn execute(

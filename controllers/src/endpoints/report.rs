@@ -3,9 +3,10 @@
 //! Upstream: `k8s.io/endpointslice/metrics`, `k8s.io/endpointslice/topologycache`.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use controller_runtime::{Cache, EventRecorder, EventType, ObjectKey, ObjectReference};
+use parking_lot::{Mutex, MutexGuard};
 
 use super::slices::{self, EndpointSliceAction, FamilyPlan, HintOutcome};
 use crate::metrics::{GaugeSamples, MetricDescriptor, real};
@@ -71,7 +72,7 @@ struct SliceSummary {
 type SliceSummaries = Mutex<BTreeMap<ObjectKey, SliceSummary>>;
 
 fn lock(summaries: &SliceSummaries) -> MutexGuard<'_, BTreeMap<ObjectKey, SliceSummary>> {
-    summaries.lock().unwrap_or_else(PoisonError::into_inner)
+    summaries.lock()
 }
 
 fn single(number: usize) -> GaugeSamples {

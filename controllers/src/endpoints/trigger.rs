@@ -3,10 +3,11 @@
 //! Upstream: `k8s.io/endpointslice/util`.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use controller_runtime::ObjectKey;
 use jiff::Timestamp;
+use parking_lot::Mutex;
 
 use crate::views::{Pod, Service};
 
@@ -25,7 +26,7 @@ impl TriggerTimeTracker {
     /// The time of the first new change: the creation of the Service, or a change of a pod's readiness. Other
     /// changes, such as the deletion of a pod, do not say when they happened.
     pub(super) fn next(&self, service: &Service, pods: &[Arc<Pod>]) -> Option<Timestamp> {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.0.lock();
         let seen = all.entry(service.metadata.key()).or_default();
 
         let changed = |pod: &Arc<Pod>| {
@@ -55,7 +56,7 @@ impl TriggerTimeTracker {
 
     /// Drops what is kept for a deleted Service.
     pub(super) fn forget(&self, key: &ObjectKey) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(key);
+        self.0.lock().remove(key);
     }
 }
 

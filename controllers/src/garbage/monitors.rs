@@ -1,12 +1,13 @@
 //! Follows the metadata of every served resource and passes the changes on to the graph.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 
 use controller_runtime::{Cache, Client, ReflectedObject as _, ResourceType, WatchSource};
 use futures::future::BoxFuture;
+use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -163,11 +164,7 @@ impl ResourceMonitors {
 
     /// The resource of a kind.
     pub(super) fn find(&self, api_version: &str, kind: &str) -> Option<ResourceType> {
-        self.catalog
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
-            .find(api_version, kind)
-            .cloned()
+        self.catalog.read().find(api_version, kind).cloned()
     }
 
     /// Whether the graph contains the objects of a resource.
@@ -200,7 +197,7 @@ impl ResourceMonitors {
             .map(|(group_version, _)| group_version.clone())
             .collect();
 
-        *self.catalog.write().unwrap_or_else(PoisonError::into_inner) = catalog;
+        *self.catalog.write() = catalog;
         let mut followed = self.lock();
 
         followed.retain(|resource, monitor| {
@@ -279,7 +276,7 @@ impl ResourceMonitors {
         }
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, BTreeMap<ResourceType, ResourceMonitor>> {
-        self.followed.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> parking_lot::MutexGuard<'_, BTreeMap<ResourceType, ResourceMonitor>> {
+        self.followed.lock()
     }
 }

@@ -12,7 +12,7 @@ mod policy;
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use controller_runtime::client::Preconditions;
@@ -23,6 +23,7 @@ use controller_runtime::{
 use futures::FutureExt as _;
 use jiff::{SignedDuration, Timestamp};
 use json_tree::{Value, json};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use self::metrics::{JobMetrics, SyncAction};
@@ -200,7 +201,7 @@ impl JobController {
     }
 
     fn backoffs(&self) -> MutexGuard<'_, BTreeMap<ObjectKey, (String, JobBackoff)>> {
-        self.backoffs.lock().unwrap_or_else(PoisonError::into_inner)
+        self.backoffs.lock()
     }
 
     /// Executes a step. The status is written first, because it must contain the terminal pods before their

@@ -4,8 +4,9 @@
 //! gauge is a function that is called for each scrape, so that it cannot drift from the state that it shows.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use values::metrics::{MetricsPage, label};
 
 /// Series of one family. Later ones are not counted, because a label such as a namespace has no bound of its own.
@@ -72,7 +73,7 @@ impl MetricFamilies {
         value: f64,
     ) {
         let labels = family.series(labels);
-        let mut counted = lock(&self.counted);
+        let mut counted = self.counted.lock();
 
         let new = || CumulativeFamily {
             help: family.help,
@@ -97,22 +98,22 @@ impl MetricFamilies {
     }
 
     pub(super) fn add_gauge(&self, gauge: GaugeSampler) {
-        let mut gauges = lock(&self.gauges);
+        let mut gauges = self.gauges.lock();
         gauges.retain(|(family, _)| family.name != gauge.0.name);
         gauges.push(gauge);
     }
 
     /// Forgets the gauges, which own the caches of a term.
     pub(super) fn clear_gauges(&self) {
-        lock(&self.gauges).clear();
+        self.gauges.lock().clear();
     }
 
     pub(super) fn write(&self, out: &mut MetricsPage) {
-        for (name, counted) in lock(&self.counted).iter() {
+        for (name, counted) in self.counted.lock().iter() {
             counted.write(name, out);
         }
 
-        let gauges = lock(&self.gauges).clone();
+        let gauges = self.gauges.lock().clone();
 
         for (family, read) in gauges {
             out.family(family.name, "gauge", family.help);
@@ -143,10 +144,6 @@ impl CumulativeFamily {
             out.histogram(name, labels, buckets, series.sum, series.count);
         }
     }
-}
-
-fn lock<T>(value: &Mutex<T>) -> MutexGuard<'_, T> {
-    value.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

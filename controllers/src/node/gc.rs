@@ -4,7 +4,7 @@
 //! Upstream: `pkg/controller/podgc`.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use controller_runtime::client::PartialObject;
@@ -13,6 +13,7 @@ use controller_runtime::{
     failure,
 };
 use json_tree::json;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 use values::time;
 
@@ -44,7 +45,7 @@ struct PodGcController {
 type MissingNodes = Arc<Mutex<BTreeMap<String, Instant>>>;
 
 fn lock(missing: &MissingNodes) -> MutexGuard<'_, BTreeMap<String, Instant>> {
-    missing.lock().unwrap_or_else(PoisonError::into_inner)
+    missing.lock()
 }
 
 pub(crate) fn start(context: &mut ControllerContext<'_>, pods: &Cache<Pod>, nodes: &Cache<Node>) {

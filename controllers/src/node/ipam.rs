@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use controller_runtime::{
@@ -15,6 +15,7 @@ use controller_runtime::{
     Reconcile, WorkQueue, failure,
 };
 use json_tree::{Value, json};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 use values::cidr::IpNet;
 
@@ -457,8 +458,8 @@ impl NodeIpamController {
     }
 }
 
-fn lock(assigned: &Mutex<AssignedRanges>) -> std::sync::MutexGuard<'_, AssignedRanges> {
-    assigned.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock(assigned: &Mutex<AssignedRanges>) -> parking_lot::MutexGuard<'_, AssignedRanges> {
+    assigned.lock()
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@
 //! Upstream: `pkg/controller/nodelifecycle`, `pkg/controller/tainteviction`.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use controller_runtime::{
@@ -13,6 +13,7 @@ use controller_runtime::{
 };
 use jiff::{SignedDuration, Timestamp};
 use json_tree::{Value, json};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 use values::time;
 
@@ -121,10 +122,7 @@ pub(crate) fn start(
         let key = change.latest().metadata().key();
         let new = change.new.map(Arc::as_ref);
 
-        let has_new_pace = counted
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .observe(&key.name, new);
+        let has_new_pace = counted.lock().observe(&key.name, new);
 
         changed.add(key);
 
@@ -209,7 +207,7 @@ fn note_renewal(reports: &LastHeartbeats, change: &CacheChange<'_, Lease>) -> bo
         return false;
     };
 
-    let mut reports = reports.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut reports = reports.lock();
 
     let Some(report) = reports.get_mut(&new.metadata.name) else {
         return false;
@@ -229,7 +227,7 @@ fn export(metrics: &ControllerMetrics, zones: &Arc<Mutex<ZoneHealth>>) {
         let zones = Arc::clone(zones);
 
         metrics.gauge(family, move || {
-            let zones = zones.lock().unwrap_or_else(PoisonError::into_inner);
+            let zones = zones.lock();
 
             zones
                 .counts()
@@ -331,10 +329,7 @@ impl Reconcile for NodeLifecycleController {
 impl NodeLifecycleController {
     /// Forgets a deleted node.
     fn forget(&self, name: &str) {
-        self.waits
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .remove(name);
+        self.waits.lock().remove(name);
 
         let Some(report) = self.lock().remove(name) else {
             return;
@@ -573,7 +568,7 @@ impl NodeLifecycleController {
         report.evictable_since = Some(since);
         drop(reports);
         let longest = self.zones().longest_pause();
-        let mut turns = self.turns.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut turns = self.turns.lock();
 
         // A node keeps its turn if the write of its taint fails.
         let turn = turns
@@ -650,12 +645,7 @@ impl NodeLifecycleController {
     ///
     /// A pod that is already being deleted also gets the condition, by which the failure policy of a Job excuses it.
     async fn evict(&self, node: &str, taints: &[Taint]) -> Result<Option<Duration>, kube::Error> {
-        let mut before = self
-            .waits
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .remove(node)
-            .unwrap_or_default();
+        let mut before = self.waits.lock().remove(node).unwrap_or_default();
 
         if before.is_empty() && !taints.iter().any(|taint| taint.effect == "NoExecute") {
             return Ok(None);
@@ -688,10 +678,7 @@ impl NodeLifecycleController {
             outcome = outcome.and(self.evict_one(pod, *due).await.map(|()| waits.finish(pod)));
         }
 
-        self.waits
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .insert(node.to_owned(), waits);
+        self.waits.lock().insert(node.to_owned(), waits);
 
         outcome?;
 
@@ -764,11 +751,11 @@ impl NodeLifecycleController {
         }
     }
 
-    fn zones(&self) -> std::sync::MutexGuard<'_, ZoneHealth> {
-        self.zones.lock().unwrap_or_else(PoisonError::into_inner)
+    fn zones(&self) -> parking_lot::MutexGuard<'_, ZoneHealth> {
+        self.zones.lock()
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, BTreeMap<String, LastHeartbeat>> {
-        self.reports.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> parking_lot::MutexGuard<'_, BTreeMap<String, LastHeartbeat>> {
+        self.reports.lock()
     }
 }

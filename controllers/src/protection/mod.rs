@@ -9,7 +9,7 @@ pub(crate) mod unused;
 mod used;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use api_objects::directories;
 use api_objects::tree::str_at;
@@ -19,6 +19,7 @@ use controller_runtime::{
     failure,
 };
 use json_tree::Value;
+use parking_lot::{Mutex, MutexGuard};
 
 use self::plan::FinalizerChange;
 use crate::gated::GatedResources;
@@ -277,7 +278,7 @@ struct TerminatingClaims(Arc<Mutex<BTreeMap<ObjectKey, Arc<ProtectedObject>>>>);
 
 impl TerminatingClaims {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<ObjectKey, Arc<ProtectedObject>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     fn of(&self, namespace: &str) -> Vec<(ObjectKey, Arc<ProtectedObject>)> {

@@ -1,10 +1,11 @@
 //! Reports the reason against each node for a pod. It runs the filters of one cycle on request, and changes nothing.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use controller_runtime::ObjectKey;
 use json_tree::{Value, json};
+use parking_lot::Mutex;
 
 use super::attempt::SchedulingAttempt;
 use super::equivalence::EquivalenceClass;
@@ -102,12 +103,12 @@ impl SchedulingExplainer {
     }
 
     fn running(&self) -> Option<Arc<Scheduler>> {
-        let scheduler = self.0.lock().unwrap_or_else(PoisonError::into_inner).upgrade();
+        let scheduler = self.0.lock().upgrade();
         scheduler.filter(|scheduler| !scheduler.cancel.is_cancelled())
     }
 
     pub(super) fn attach(&self, scheduler: &Arc<Scheduler>) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Arc::downgrade(scheduler);
+        *self.0.lock() = Arc::downgrade(scheduler);
     }
 }
 

@@ -10,11 +10,12 @@ mod plan;
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use controller_runtime::{
     Action, Cache, Client, DeleteOptions, ObjectKey, ObjectView, Reconcile, WatchSource, WorkQueue, failure,
 };
+use parking_lot::{Mutex, MutexGuard};
 
 use self::plan::{Secret, ServiceAccount, TokenAction};
 use crate::views::WithTree;
@@ -52,7 +53,7 @@ impl TokenCaches {
 type DeletedSecrets = Mutex<BTreeMap<ObjectKey, Arc<WithTree<Secret>>>>;
 
 fn lock(deleted: &DeletedSecrets) -> MutexGuard<'_, BTreeMap<ObjectKey, Arc<WithTree<Secret>>>> {
-    deleted.lock().unwrap_or_else(PoisonError::into_inner)
+    deleted.lock()
 }
 
 struct TokenController {

@@ -9,9 +9,9 @@ use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 use std::time::SystemTime;
 
+use parking_lot::Mutex;
 use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags};
 use serde::{Deserialize, Serialize};
 use values::command_line;
@@ -110,7 +110,7 @@ impl GuardedDirectory {
     /// The mark or the record cannot be written.
     pub fn adopt(&self) -> io::Result<()> {
         static ADOPTING: Mutex<()> = Mutex::new(());
-        let _held = ADOPTING.lock().unwrap_or_else(PoisonError::into_inner);
+        let _held = ADOPTING.lock();
         let before = self.read();
         let has_consent = self.has(CONSENT);
 

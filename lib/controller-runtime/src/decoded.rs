@@ -5,8 +5,9 @@
 
 use std::collections::HashMap;
 use std::marker::PhantomData;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{OnceCell, Semaphore};
 
 use crate::json;
@@ -38,7 +39,7 @@ impl<T> DecodeCache<T> {
 
     /// The first list that another cache still waits for, or else a new one.
     pub(crate) fn join_first_list(&self) -> Arc<FirstList> {
-        let mut current = self.first_list.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.first_list.lock();
 
         if let Some(list) = current.upgrade().filter(|list| !list.initialized()) {
             return list;
@@ -111,7 +112,7 @@ impl DecodedVersions {
     }
 
     fn lock(&self) -> MutexGuard<'_, VersionTable> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+        self.table.lock()
     }
 }
 

@@ -11,13 +11,14 @@ mod expiry;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use jiff::{SignedDuration, Timestamp};
 use json_tree::{Value, json};
+use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 use values::time;
 
@@ -216,7 +217,7 @@ impl EventRecorder {
             at: crate::clock::now(),
         };
 
-        let mut recent = self.source.recent.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut recent = self.source.recent.lock();
 
         if recent
             .plan(&self.source.style, note)
@@ -468,11 +469,7 @@ impl EventSource {
 
         if created.as_ref().is_err_and(failure::is_already_exists) {
             // Another event of the same moment has the name, and a repetition must not count for that one.
-            self.recent
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .known
-                .remove(identity);
+            self.recent.lock().known.remove(identity);
         }
 
         created

@@ -8,9 +8,9 @@
 //! Upstream: `pkg/controller`.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard};
 
 use jiff::{SignedDuration, Timestamp};
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::cache::{Cache, UntypedCache};
 use crate::metadata::ObjectKey;
@@ -92,8 +92,6 @@ impl Expectations {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<ObjectKey, PendingWrites>> {
-        self.keys
-            .lock()
-            .unwrap_or_else(std::sync::PoisonError::into_inner)
+        self.keys.lock()
     }
 }

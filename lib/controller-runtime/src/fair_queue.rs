@@ -6,8 +6,9 @@
 
 use std::borrow::Borrow;
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
 /// Keeps the order within each owner. The order between them depends only on the sequence of calls.
@@ -157,7 +158,7 @@ impl<T> Clone for FairSender<T> {
 impl<T> FairSender<T> {
     /// Returns false if this item or another one was lost.
     pub fn send(&self, namespace: &str, item: T) -> bool {
-        let mut items = lock(&self.items);
+        let mut items = self.items.lock();
         let has_room = items.count < self.max;
 
         if has_room || items.make_room(namespace) {
@@ -184,12 +185,8 @@ impl<T> FairReceiver<T> {
 
     /// Takes the next item, if there is one.
     pub fn try_recv(&mut self) -> Option<T> {
-        lock(&self.items).pop()
+        self.items.lock().pop()
     }
-}
-
-fn lock<T>(items: &Mutex<FairQueue<T>>) -> MutexGuard<'_, FairQueue<T>> {
-    items.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[tokio::test]

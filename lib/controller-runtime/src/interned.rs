@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use std::hash::{BuildHasher as _, Hash, Hasher};
 use std::marker::PhantomData;
 use std::ops::{Deref, DerefMut};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
+use parking_lot::Mutex;
 use serde::de::{DeserializeOwned, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -52,9 +53,7 @@ impl<T: Internable> From<T> for Interned<T> {
     fn from(value: T) -> Self {
         let hash = foldhash::fast::FixedState::default().hash_one((TypeId::of::<T>(), &value));
 
-        let mut place = RECENT[hash as usize % PLACES]
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut place = RECENT[hash as usize % PLACES].lock();
 
         let known = place
             .as_ref()
@@ -95,11 +94,7 @@ impl<'de, T: DeserializeOwned + Internable> Visitor<'de> for InternedVisitor<T> 
     fn visit_borrowed_str<E: serde::de::Error>(self, text: &str) -> Result<Interned<T>, E> {
         let hash = foldhash::fast::FixedState::default().hash_one((TypeId::of::<T>(), text));
 
-        let place = || {
-            DECODED[hash as usize % TEXTS]
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-        };
+        let place = || DECODED[hash as usize % TEXTS].lock();
 
         let known = place()
             .as_ref()

@@ -1,8 +1,9 @@
 //! The listeners of a cache. If one panics, only its call for that object is lost, and the call is repeated with back-off.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard, RwLock};
 use tokio::time::Instant;
 
 use crate::metadata::ObjectKey;
@@ -49,21 +50,18 @@ impl CacheListeners {
     }
 
     fn push(&self, listener: AddedListener) {
-        self.all
-            .write()
-            .unwrap_or_else(PoisonError::into_inner)
-            .push(listener);
+        self.all.write().push(listener);
     }
 
     pub(crate) fn clear(&self) {
-        let all = std::mem::take(&mut *self.all.write().unwrap_or_else(PoisonError::into_inner));
+        let all = std::mem::take(&mut *self.all.write());
         drop(all);
         self.missed().clear();
     }
 
     /// Reports an object of the first list.
     pub(crate) fn notify_listed(&self, key: &ObjectKey, object: &Arc<dyn ReflectedObject>) {
-        let all = self.all.read().unwrap_or_else(PoisonError::into_inner);
+        let all = self.all.read();
 
         for (index, added) in all.iter().enumerate() {
             if added.wants_first_list {
@@ -75,13 +73,7 @@ impl CacheListeners {
     pub(crate) fn notify(&self, key: &ObjectKey, old: MaybeObject<'_>, new: MaybeObject<'_>) {
         let has_missed = !self.missed().is_empty();
 
-        for (index, AddedListener { listener, .. }) in self
-            .all
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
-            .iter()
-            .enumerate()
-        {
+        for (index, AddedListener { listener, .. }) in self.all.read().iter().enumerate() {
             let missed = if has_missed {
                 self.missed().remove(&(key.clone(), index))
             } else {
@@ -112,7 +104,7 @@ impl CacheListeners {
 
     /// Repeats the calls that are due.
     pub(crate) fn repeat(&self) {
-        let all = self.all.read().unwrap_or_else(PoisonError::into_inner);
+        let all = self.all.read();
         let now = Instant::now();
 
         let due: Vec<_> = self
@@ -160,6 +152,6 @@ impl CacheListeners {
     }
 
     fn missed(&self) -> MutexGuard<'_, BTreeMap<(ObjectKey, usize), MissedCall>> {
-        self.missed.lock().unwrap_or_else(PoisonError::into_inner)
+        self.missed.lock()
     }
 }

@@ -4,9 +4,9 @@
 //! does.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use crate::metadata::ObjectKey;
@@ -69,7 +69,7 @@ impl WritePacer {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<ObjectKey, PacedWrites>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

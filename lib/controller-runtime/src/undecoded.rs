@@ -1,7 +1,8 @@
 //! Remembers the last versions of objects that a component of this process could not decode, for `kontiki status`.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, PoisonError};
+
+use parking_lot::Mutex;
 
 use crate::ResourceType;
 
@@ -27,16 +28,11 @@ pub struct UndecodedObject {
 
 /// The objects, oldest first.
 pub fn all() -> Vec<UndecodedObject> {
-    OBJECTS
-        .lock()
-        .unwrap_or_else(PoisonError::into_inner)
-        .iter()
-        .cloned()
-        .collect()
+    OBJECTS.lock().iter().cloned().collect()
 }
 
 pub(crate) fn note(object: UndecodedObject) {
-    let mut all = OBJECTS.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut all = OBJECTS.lock();
 
     all.retain(|old| {
         (&old.resource.plural, &old.namespace, &old.name)

@@ -6,11 +6,12 @@
 //! which never end their handshakes cannot either.
 
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::SeqCst};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use futures::task::AtomicWaker;
+use parking_lot::Mutex;
 use rustix::process::{Resource, getrlimit};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -102,7 +103,7 @@ impl ConnectionTracker {
     /// makes room, busy or not, because the new client has had no chance to show its credentials.
     pub fn authenticating(purpose: &'static str, anonymous_max: usize, authenticated_max: usize) -> Self {
         let connections = Self::public(purpose, anonymous_max.div_ceil(2));
-        let mut pools = locked(&connections.0);
+        let mut pools = connections.0.lock();
         pools.protected = ConnectionPool::new(anonymous_max / 2);
         pools.authenticated = Some(ConnectionPool::new(authenticated_max));
         drop(pools);
@@ -113,7 +114,7 @@ impl ConnectionTracker {
     pub fn admit(&self, from: IpAddr) -> Option<TrackedConnection> {
         let owner = ConnectionOwner::of(from);
         let activity = Arc::new(ConnectionActivity::new());
-        let mut pools = locked(&self.0);
+        let mut pools = self.0.lock();
         let spares_busy = pools.authenticated.is_none();
         let mut room = pools.protected.make_room(&owner, |other| other.is_beginning());
         let is_protected = !matches!(room, PoolAdmission::Refused);
@@ -203,9 +204,9 @@ impl TrackedConnection {
         }
 
         let user = ConnectionOwner::User(user.into());
-        let mut guard = locked(&place.connections.0);
+        let mut guard = place.connections.0.lock();
         let pools = &mut *guard;
-        let mut owner = locked(&place.owner);
+        let mut owner = place.owner.lock();
 
         let Some(authenticated) = &mut pools.authenticated else {
             return;
@@ -236,13 +237,13 @@ impl TrackedConnection {
     /// Counts the connection among the few that may send large request heads. It is called once at most.
     pub(crate) fn has_large_head(&self) {
         let place = &*self.0;
-        let mut pools = locked(&self.0.connections.0);
-        pools.add_large_head(&locked(&place.owner), place.number, place.activity.clone());
+        let mut pools = self.0.connections.0.lock();
+        pools.add_large_head(&place.owner.lock(), place.number, place.activity.clone());
     }
 
     /// Closes the connection when a credential expires. The earliest time of all calls applies.
     pub fn close_at(&self, end: SystemTime) {
-        let mut expiry = locked(&self.0.expiry);
+        let mut expiry = self.0.expiry.lock();
 
         if expiry.as_ref().is_some_and(|(known, _)| *known <= end) {
             return;
@@ -326,8 +327,8 @@ impl Drop for BusyGuard {
 
 impl Drop for ConnectionRegistration {
     fn drop(&mut self) {
-        let mut pools = locked(&self.connections.0);
-        let owner = locked(&self.owner);
+        let mut pools = self.connections.0.lock();
+        let owner = self.owner.lock();
         pools.protected.remove(&owner, self.number);
         pools.with_large_head(&owner).remove(&owner, self.number);
 
@@ -336,8 +337,4 @@ impl Drop for ConnectionRegistration {
             _ => pools.anonymous.remove(&owner, self.number),
         };
     }
-}
-
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

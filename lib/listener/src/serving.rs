@@ -4,8 +4,8 @@
 
 use std::convert::Infallible;
 use std::pin::{Pin, pin};
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -18,6 +18,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto;
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
@@ -285,7 +286,7 @@ impl ResetGuard {
 impl Drop for ResetGuard {
     fn drop(&mut self) {
         let Some(requests) = &self.0 else { return };
-        let mut resets = requests.resets.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut resets = requests.resets.lock();
 
         if resets.0.elapsed() >= RESETS_PERIOD {
             *resets = (Instant::now(), 0);

@@ -15,10 +15,11 @@ use std::any::Any;
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::panic::AssertUnwindSafe;
-use std::sync::{LockResult, Mutex, PoisonError};
+use std::sync::LockResult;
 use std::time::Duration;
 
 use futures::FutureExt as _;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use values::metrics::{MetricsPage, label};
@@ -154,7 +155,7 @@ pub fn count(component: &str) -> u64 {
 /// The components that are likely to panic again, each with its number of panics in a row. A series ends after twice the
 /// longest pause.
 pub fn series() -> Vec<(&'static str, u64)> {
-    let all = SERIES.lock().unwrap_or_else(PoisonError::into_inner);
+    let all = SERIES.lock();
     let lasting = all.iter().filter(|(_, (_, last))| last.elapsed() < 2 * PAUSE_MAX);
 
     lasting
@@ -180,8 +181,8 @@ pub fn write(out: &mut MetricsPage) {
 /// The payload with which [`intact`] unwinds.
 struct Abandoned;
 
-fn counts() -> std::sync::MutexGuard<'static, BTreeMap<&'static str, u64>> {
-    COUNTS.lock().unwrap_or_else(PoisonError::into_inner)
+fn counts() -> parking_lot::MutexGuard<'static, BTreeMap<&'static str, u64>> {
+    COUNTS.lock()
 }
 
 fn report(component: &'static str, subject: &dyn Display, panic: &(dyn Any + Send)) {
@@ -190,7 +191,7 @@ fn report(component: &'static str, subject: &dyn Display, panic: &(dyn Any + Sen
     }
 
     *counts().entry(component).or_default() += 1;
-    let mut all = SERIES.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut all = SERIES.lock();
 
     let before = all
         .get(component)

@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::panic::AssertUnwindSafe;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use crate::{Abandoned, STABLE};
@@ -32,7 +33,7 @@ struct Panics {
 
 /// The objects that the running components of this process leave out, with their uids and names. They may have been deleted.
 pub fn set_aside() -> BTreeMap<String, String> {
-    let in_use = IN_USE.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    let in_use = IN_USE.lock().clone();
     let mut found = BTreeMap::new();
 
     for quarantine in in_use.iter().filter_map(Weak::upgrade).map(Quarantine) {
@@ -99,7 +100,7 @@ impl Quarantine {
         drop(all);
 
         if count >= PANICS_MAX {
-            let mut in_use = IN_USE.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut in_use = IN_USE.lock();
             let own = Arc::downgrade(&self.0);
             in_use.retain(|other| other.strong_count() > 0 && !other.ptr_eq(&own));
             in_use.push(own);
@@ -108,7 +109,7 @@ impl Quarantine {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Panics>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -26,7 +26,9 @@ mod sets;
 mod tests;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
+
+use parking_lot::{Mutex, MutexGuard};
 
 use self::alphabet::Alphabet;
 pub use self::budget::{MatchBudget, SearchStopped};
@@ -294,5 +296,5 @@ impl ScanResult {
 }
 
 fn shared() -> MutexGuard<'static, BTreeMap<PatternKey, Weak<Pattern>>> {
-    SHARED.lock().unwrap_or_else(PoisonError::into_inner)
+    SHARED.lock()
 }

@@ -9,12 +9,12 @@ use std::io;
 use std::ops::Range;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use rustic_core::Id;
 
-use crate::link::lock;
 use crate::requests::{RepositoryFileKind, hash, id_of};
 use crate::storage::RepositoryStorage;
 
@@ -46,7 +46,7 @@ impl CachedStorage {
 
     /// Removes the files that this backup has not needed. It blocks.
     pub fn trim(&self) {
-        let used: BTreeSet<_> = lock(&self.used).keys().map(|id| self.path(*id)).collect();
+        let used: BTreeSet<_> = self.used.lock().keys().map(|id| self.path(*id)).collect();
         let present = fs::read_dir(&self.directory).into_iter().flatten().flatten();
 
         present
@@ -69,7 +69,7 @@ impl CachedStorage {
 
     /// It is not synced, because each read compares the hash.
     fn keep(&self, id: Id, content: &[u8]) {
-        let mut used = lock(&self.used);
+        let mut used = self.used.lock();
         let bytes = content.len() as u64;
 
         if used.values().sum::<u64>() + bytes <= BYTES_MAX && (self.has_room)(bytes) && hash(content) == id {
@@ -110,7 +110,7 @@ impl RepositoryStorage for CachedStorage {
         };
 
         if let Some(content) = fs::read(self.path(id)).ok().filter(|content| hash(content) == id) {
-            lock(&self.used).insert(id, content.len() as u64);
+            self.used.lock().insert(id, content.len() as u64);
             return Ok(content.into());
         }
 

@@ -3,9 +3,10 @@
 use std::fs::File;
 use std::io::{self, Read, Write};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
+use std::sync::{Arc, mpsc};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 
 use crate::failure::{ErrorContext as _, Result, WorkerError};
 use crate::frames::{self, VolumeFrame};
@@ -65,7 +66,7 @@ impl WorkerPipes {
     /// Returns when the files no longer change.
     pub fn hold(&self) -> Result<()> {
         self.say(ControlMessage::Hold)?;
-        lock(&self.held).recv().map_err(|_| WorkerError::Closed)
+        self.held.lock().recv().map_err(|_| WorkerError::Closed)
     }
 
     /// Whether the parent has stopped reading, which cancels the job.
@@ -104,7 +105,7 @@ impl WorkerPipes {
         content: &[Bytes],
     ) -> Result<Option<Bytes>> {
         // The lock lets one thread at a time have a request under way.
-        let data = lock(&self.data);
+        let data = self.data.lock();
 
         let request = StorageRequest {
             repository,
@@ -157,7 +158,7 @@ impl WorkerPipes {
     }
 
     fn write_parts(&self, head: [u8; 5], content: &[u8]) -> io::Result<()> {
-        let mut output = lock(&self.output);
+        let mut output = self.output.lock();
         let written = output.write_all(&head).and_then(|()| output.write_all(content));
         written.inspect_err(|_| self.is_broken.store(true, Ordering::Relaxed))
     }
@@ -166,7 +167,10 @@ impl WorkerPipes {
 impl Read for DataStream<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         while self.unread.is_empty() {
-            self.unread = lock(&self.link.data)
+            self.unread = self
+                .link
+                .data
+                .lock()
                 .recv()
                 .map_err(|_| io::Error::other(WorkerError::Closed))?;
         }
@@ -189,11 +193,6 @@ impl Write for DataStream<'_> {
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
     }
-}
-
-/// A panic ends the job anyway, and the threads that are left must be able to end.
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn read_frame(input: &mut File) -> io::Result<VolumeFrame> {

@@ -1,7 +1,7 @@
 //! Executes the plan of each Secret, and reports the outcome as events of its Ingresses.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use controller_runtime::events::EventApi;
@@ -14,6 +14,7 @@ use futures::future::BoxFuture;
 use instant_acme::Account;
 use jiff::Timestamp;
 use netproxy::views::CacheGroup;
+use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use crate::certificate::{LeafCertificate, PemKeyPair};
@@ -206,7 +207,7 @@ impl AcmeController {
         authority: &AcmeAuthority,
         state: &mut AcmeState,
     ) -> Result<(Account, AcmeTransport), String> {
-        let outage = self.outage.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let outage = self.outage.lock().clone();
 
         if let Some(outage) =
             outage.filter(|outage| outage.authority == *authority && Timestamp::now() < outage.until)
@@ -237,7 +238,7 @@ impl AcmeController {
             why: why.clone(),
         };
 
-        *self.outage.lock().unwrap_or_else(PoisonError::into_inner) = Some(outage);
+        *self.outage.lock() = Some(outage);
         Err(why)
     }
 

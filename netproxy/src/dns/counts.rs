@@ -5,9 +5,9 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use values::metrics::{Histogram, MetricsPage, cumulative};
 
 const SECONDS: [f64; 16] = [
@@ -152,12 +152,7 @@ impl DnsMetrics {
             type_of(reply).unwrap_or("other"),
         );
 
-        *self
-            .requests
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .entry(key)
-            .or_default() += 1;
+        *self.requests.lock().entry(key).or_default() += 1;
 
         if let Some(count) = code_of(reply).and_then(|code| self.responses.get(code)) {
             count.fetch_add(1, Relaxed);
@@ -190,7 +185,7 @@ impl DnsMetrics {
     }
 
     fn resolvers(&self) -> MutexGuard<'_, BTreeMap<SocketAddr, ResolverCounts>> {
-        self.resolvers.lock().unwrap_or_else(PoisonError::into_inner)
+        self.resolvers.lock()
     }
 
     pub fn write(&self, out: &mut MetricsPage) {
@@ -253,12 +248,7 @@ impl DnsMetrics {
         let name = "coredns_dns_requests_total";
         out.family(name, "counter", "DNS queries.");
 
-        for ((family, protocol, kind), count) in self
-            .requests
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .iter()
-        {
+        for ((family, protocol, kind), count) in self.requests.lock().iter() {
             out.sample(
                 name,
                 &format!(r#"{SERVER},family="{family}",proto="{protocol}",type="{kind}""#),

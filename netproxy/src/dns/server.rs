@@ -2,14 +2,15 @@
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, PoisonError, RwLock};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use futures::FutureExt as _;
 use hickory_proto::op::{Message, ResponseCode};
 use hickory_proto::rr::Name;
 use listener::{ConnectionTracker, TrackedConnection, TrackedStream, share_of_files};
+use parking_lot::RwLock;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, UdpSocket};
 use tokio_util::sync::CancellationToken;
@@ -141,11 +142,7 @@ impl DnsResolver {
 
     /// Sets the resolvers of domains, which precede the upstreams.
     pub(super) fn route(&self, routes: DnsRoutes) {
-        let upstreams = self
-            .upstreams
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone();
+        let upstreams = self.upstreams.read().clone();
 
         let has_root = routes.of(&Name::root()).is_some();
 
@@ -156,8 +153,8 @@ impl DnsResolver {
         self.counts
             .retain_resolvers(|server| routes.has_server(server) || upstreams.contains(&server));
 
-        *self.routes.write().unwrap_or_else(PoisonError::into_inner) = routes;
-        *self.cache.write().unwrap_or_else(PoisonError::into_inner) = DnsCache::default();
+        *self.routes.write() = routes;
+        *self.cache.write() = DnsCache::default();
     }
 
     /// Answers these clients only. Others are refused.
@@ -170,7 +167,7 @@ impl DnsResolver {
     /// Updates the zone.
     pub fn update(&self, update: impl FnOnce(&mut DnsZone)) {
         let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
-        let mut zone = self.zone.write().unwrap_or_else(PoisonError::into_inner);
+        let mut zone = self.zone.write();
 
         update(&mut zone);
         zone.note_change(u32::try_from(now).unwrap_or(u32::MAX));
@@ -184,15 +181,12 @@ impl DnsResolver {
 
     /// Replaces the servers to which queries are forwarded.
     pub fn forward_to(&self, upstreams: Vec<SocketAddr>) {
-        let earlier = std::mem::replace(
-            &mut *self.upstreams.write().unwrap_or_else(PoisonError::into_inner),
-            upstreams.clone(),
-        );
+        let earlier = std::mem::replace(&mut *self.upstreams.write(), upstreams.clone());
 
         self.silence.replace(&earlier, &upstreams);
 
         // This forgets the replies and the silence of the earlier servers.
-        let routes = self.routes.read().unwrap_or_else(PoisonError::into_inner).clone();
+        let routes = self.routes.read().clone();
         self.route(routes);
     }
 
@@ -216,11 +210,7 @@ impl DnsResolver {
         };
 
         let outcome = if self.admits(client) {
-            message::answer(
-                &self.zone.read().unwrap_or_else(PoisonError::into_inner),
-                query,
-                datagram,
-            )
+            message::answer(&self.zone.read(), query, datagram)
         } else {
             message::refused(query, datagram)
         };
@@ -252,7 +242,7 @@ impl DnsResolver {
     }
 
     fn rewrite(&self, request: &Message) -> Option<Name> {
-        let routes = self.routes.read().unwrap_or_else(PoisonError::into_inner);
+        let routes = self.routes.read();
         routes.rewrites.get(&request.queries.first()?.name).cloned()
     }
 
@@ -268,11 +258,7 @@ impl DnsResolver {
         let asked = std::mem::replace(&mut lookup.queries.first_mut()?.name, target.clone());
         let lookup = lookup.to_vec().ok()?;
 
-        let outcome = message::answer(
-            &self.zone.read().unwrap_or_else(PoisonError::into_inner),
-            &lookup,
-            datagram,
-        );
+        let outcome = message::answer(&self.zone.read(), &lookup, datagram);
 
         let mut reply = Message::from_vec(&self.complete(client, outcome, &lookup, datagram).await?).ok()?;
         reply.queries.clone_from(&request.queries);
@@ -315,18 +301,9 @@ impl DnsResolver {
     }
 
     pub(super) fn resolvers_of(&self, name: &Name) -> Vec<SocketAddr> {
-        let routed = self
-            .routes
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
-            .of(name);
+        let routed = self.routes.read().of(name);
 
-        routed.unwrap_or_else(|| {
-            self.upstreams
-                .read()
-                .unwrap_or_else(PoisonError::into_inner)
-                .clone()
-        })
+        routed.unwrap_or_else(|| self.upstreams.read().clone())
     }
 
     async fn forward(
@@ -344,11 +321,7 @@ impl DnsResolver {
             return bytes(message::encoded(denial, query, datagram));
         }
 
-        let cached = self
-            .cache
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
-            .get(query);
+        let cached = self.cache.read().get(query);
 
         let reply = match cached {
             Some(mut reply) => {
@@ -360,7 +333,7 @@ impl DnsResolver {
                 let reply = self.ask(client, name, encoded, datagram).await?;
                 let reply = adjusted(&reply).unwrap_or(reply);
 
-                let mut cache = self.cache.write().unwrap_or_else(PoisonError::into_inner);
+                let mut cache = self.cache.write();
                 cache.put(client, query, &reply);
                 self.counts.entries.store(cache.count() as u64, Relaxed);
                 reply
@@ -380,11 +353,7 @@ impl DnsResolver {
     /// Returns the reply of the resolvers of a name, as they have sent it.
     async fn ask(&self, client: IpAddr, name: &Name, query: &[u8], datagram: bool) -> Option<Vec<u8>> {
         let servers = self.resolvers_of(name);
-        let domain = self
-            .routes
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
-            .domain_of(name);
+        let domain = self.routes.read().domain_of(name);
         let usable = self.loops.usable(&domain, &servers);
 
         if usable.is_empty() {

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::ops::Bound::{Excluded, Included, Unbounded};
-use std::sync::{PoisonError, RwLock, RwLockReadGuard};
 
+use parking_lot::{RwLock, RwLockReadGuard};
 use tokio::sync::Notify;
 
 use crate::model::IpRange;
@@ -38,7 +38,7 @@ pub(super) struct NodeTable {
 impl ResolverNodes {
     /// Adds or replaces a node; `None` removes it.
     pub(crate) fn set(&self, name: &str, node: Option<ResolverNode>) {
-        let mut table = self.table.write().unwrap_or_else(PoisonError::into_inner);
+        let mut table = self.table.write();
 
         if table.get(name) != node.as_ref() {
             table.set(name, node);
@@ -48,7 +48,7 @@ impl ResolverNodes {
 
     /// Forgets all nodes, before they are listed again.
     pub(crate) fn clear(&self) {
-        *self.table.write().unwrap_or_else(PoisonError::into_inner) = NodeTable::default();
+        *self.table.write() = NodeTable::default();
     }
 
     pub(crate) fn has_address(&self, address: IpAddr) -> bool {
@@ -58,7 +58,7 @@ impl ResolverNodes {
     }
 
     pub(super) fn read(&self) -> RwLockReadGuard<'_, NodeTable> {
-        self.table.read().unwrap_or_else(PoisonError::into_inner)
+        self.table.read()
     }
 }
 

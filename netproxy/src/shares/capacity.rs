@@ -4,12 +4,11 @@
 use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::SeqCst};
-use std::sync::{Arc, Mutex};
 
+use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
-
-use super::locked;
 
 /// The positions in the arrays of amounts.
 const BYTES: usize = 0;
@@ -94,15 +93,18 @@ impl CapacityPool {
             is_stalled: AtomicBool::new(false),
         });
 
-        locked(&self.0.holders).insert(holder.number, holder.clone());
+        self.0.holders.lock().insert(holder.number, holder.clone());
         CapacityHold(Arc::new(HolderRegistration(self.clone(), holder)))
     }
 
     /// Ends the connections of the holders that were evicted before the previous call and have not left since.
     pub fn expel(&self) {
-        for holder in locked(&self.0.holders)
+        for holder in self
+            .0
+            .holders
+            .lock()
             .values()
-            .filter(|holder| locked(&holder.state).is_evicted)
+            .filter(|holder| holder.state.lock().is_evicted)
         {
             if holder.is_stalled.swap(true, SeqCst) {
                 holder.connection.iter().for_each(CancellationToken::cancel);
@@ -118,7 +120,7 @@ impl CapacityPool {
             return;
         }
 
-        let holders = locked(&self.0.holders);
+        let holders = self.0.holders.lock();
 
         if used() <= limit {
             return;
@@ -131,7 +133,7 @@ impl CapacityPool {
 
             self.0
                 .evicted_bytes
-                .store(locked(&holder.state).amounts[BYTES], SeqCst);
+                .store(holder.state.lock().amounts[BYTES], SeqCst);
 
             self.evict(holder);
         }
@@ -144,7 +146,7 @@ impl CapacityPool {
     }
 
     fn evict(&self, holder: &CapacityHolder) {
-        let mut state = locked(&holder.state);
+        let mut state = holder.state.lock();
 
         if std::mem::replace(&mut state.is_evicted, true) {
             return;
@@ -177,7 +179,7 @@ fn in_order_of_eviction<'a>(
     let mut of_namespace = HashMap::new();
 
     for holder in holders {
-        let state = locked(&holder.state);
+        let state = holder.state.lock();
         let amount = state.amounts[measure];
 
         if amount > 0 && !state.is_evicted {
@@ -218,7 +220,7 @@ impl CapacityHold {
 
     /// Counts it against a namespace too.
     pub fn assign(&self, namespace: &Arc<str>) {
-        locked(&self.0.1.state).namespace = Some(namespace.clone());
+        self.0.1.state.lock().namespace = Some(namespace.clone());
     }
 
     /// Counts bytes. This can evict any holder, also this one.
@@ -244,7 +246,7 @@ impl CapacityHold {
 
     fn change(&self, measure: usize, old: usize, new: usize) {
         let HolderRegistration(pool, holder) = &*self.0;
-        let mut state = locked(&holder.state);
+        let mut state = holder.state.lock();
         state.amounts[measure] = state.amounts[measure] + new - old;
 
         let total = match (state.is_evicted, measure) {
@@ -286,9 +288,9 @@ impl Drop for MemoryCharge {
 impl Drop for HolderRegistration {
     fn drop(&mut self) {
         let Self(pool, holder) = self;
-        let mut holders = locked(&pool.0.holders);
+        let mut holders = pool.0.holders.lock();
         holders.remove(&holder.number);
-        let state = locked(&holder.state);
+        let state = holder.state.lock();
 
         if !state.is_evicted {
             pool.0.used[SLOTS].fetch_sub(state.amounts[SLOTS], SeqCst);

@@ -2,13 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
-
-use super::locked;
 
 /// A limited number of turns at a time. Clones share them. The callers bound the number of those that wait.
 #[derive(Clone, Debug)]
@@ -60,7 +59,7 @@ impl FairSemaphore {
         let (sender, receiver) = oneshot::channel();
 
         let _ticket = {
-            let mut schedule = locked(&self.0);
+            let mut schedule = self.0.lock();
             schedule.tickets += 1;
             let key = (client, schedule.tickets);
             let clock = schedule.clock;
@@ -78,7 +77,8 @@ impl FairSemaphore {
 
     /// The number of turns that are taken or waited for.
     pub fn count(&self) -> usize {
-        locked(&self.0)
+        self.0
+            .lock()
             .namespaces
             .values()
             .map(|waiting| waiting.running + waiting.waiters.len())
@@ -143,7 +143,7 @@ impl NamespaceWaiters {
 impl Drop for FairPermit {
     fn drop(&mut self) {
         let Some(semaphore) = &self.semaphore else { return };
-        let mut schedule = locked(&semaphore.0);
+        let mut schedule = semaphore.0.lock();
         schedule.free += 1;
 
         if let Some(waiting) = schedule.namespaces.get_mut(&self.namespace) {
@@ -157,7 +157,7 @@ impl Drop for FairPermit {
 
 impl Drop for WaiterGuard<'_> {
     fn drop(&mut self) {
-        if let Some(waiting) = locked(&self.0.0).namespaces.get_mut(self.1) {
+        if let Some(waiting) = self.0.0.lock().namespaces.get_mut(self.1) {
             waiting.waiters.remove(&self.2);
         }
     }
@@ -179,13 +179,13 @@ mod tests {
                 .take(&job[..1].into(), [127, 0, 0, job.as_bytes()[1]].into())
                 .await;
 
-            locked(&done).push(job.to_owned());
+            done.lock().push(job.to_owned());
             tokio::time::sleep(Duration::from_secs(job[2..].parse().unwrap())).await;
         };
 
         futures::future::join_all(jobs.split(' ').map(run)).await;
-        assert!(locked(&semaphore.0).namespaces.is_empty());
-        locked(&done).join(" ")
+        assert!(semaphore.0.lock().namespaces.is_empty());
+        done.lock().join(" ")
     }
 
     #[tokio::test(start_paused = true)]

@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{MutexGuard, PoisonError};
 
 use k8s_openapi::api::core::v1::Pod;
+use parking_lot::MutexGuard;
 
 use super::Cgroups;
 use crate::model::limits::{CgroupLimits, MemoryProtection};
@@ -99,6 +99,6 @@ impl Cgroups {
     }
 
     fn protected(&self) -> MutexGuard<'_, ProtectedPods> {
-        self.protected.lock().unwrap_or_else(PoisonError::into_inner)
+        self.protected.lock()
     }
 }

@@ -9,13 +9,14 @@ mod tests;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::Stdio;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use ::controller_runtime::ResourceType;
 use jiff::Timestamp;
 use json_tree::{Map, Value, json};
 use k8s_openapi::api::core::v1::{Pod, ServiceAccount};
+use parking_lot::Mutex;
 use proto::cri::AuthConfig;
 use serde::Deserialize;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
@@ -208,7 +209,7 @@ impl CredentialProviders {
         let _guard = self.locks.lock(&format!("{:?}", key(repository))).await;
 
         {
-            let mut answers = self.answers.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut answers = self.answers.lock();
             answers.retain(|_, (until, _)| now < *until);
             let scopes = [repository, registry(repository), ""];
 
@@ -245,7 +246,7 @@ impl CredentialProviders {
             .checked_add(lifetime.map_err(|_| "cacheDuration is not a duration")?)
             .unwrap_or(now);
 
-        let mut answers = self.answers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut answers = self.answers.lock();
 
         if answers.len() < ANSWERS_MAX {
             answers.insert(key(images), (until, auths.clone()));
@@ -265,7 +266,7 @@ fn or_last(
     pod_uid: &str,
     read: Result<Option<Value>, String>,
 ) -> Result<Value, String> {
-    let mut known = known.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut known = known.lock();
 
     let object = match read {
         Ok(object) => object,

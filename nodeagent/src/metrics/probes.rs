@@ -1,11 +1,12 @@
 //! `/metrics/probes`: the results of probes, with the names of upstream's kubelet.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Pod;
+use parking_lot::Mutex;
 use values::metrics::{DEFAULT, Histogram, MetricsPage};
 
 use crate::model::probe::{ProbeResult, ProbeType};
@@ -57,7 +58,7 @@ impl ProbeMetrics {
         kind: ProbeType,
         exists: impl Fn(&str) -> bool,
     ) -> Arc<ProbeCounts> {
-        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.0.lock();
         known.retain(|(uid, ..), _| uid == spec::uid(pod) || exists(uid));
 
         let results = known
@@ -77,7 +78,7 @@ impl ProbeMetrics {
 
     /// Writes the page.
     pub fn write(&self, out: &mut MetricsPage) {
-        let known = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let known = self.0.lock().clone();
 
         let labels = |(_, container, kind): &ProbeKey, (namespace, name): &(String, String)| {
             let kind = kind.title();

@@ -327,13 +327,7 @@ async fn offer_extended(context: &AgentContext, node: &Node) {
 
 /// Labels the node with the handlers of its runtime, if that names them. A failure is repeated with the next check.
 async fn label_handlers(context: &AgentContext, node: &Node) {
-    let known = context
-        .support
-        .read()
-        .expect("no panic while held")
-        .report
-        .handlers
-        .clone();
+    let known = context.support.read().report.handlers.clone();
 
     let changes = known
         .map(|known| handlers::labels_patch(node, &context.options.runtime_endpoint, &known))
@@ -497,12 +491,7 @@ async fn observe(
     let options = &context.options;
     let mut not_ready = None;
 
-    let is_found = context
-        .support
-        .read()
-        .expect("no panic while held")
-        .report
-        .finds("bandwidth");
+    let is_found = context.support.read().report.finds("bandwidth");
 
     let has_bandwidth = if shaping::missing_modules().is_empty() {
         is_found
@@ -536,7 +525,7 @@ async fn observe(
             )
             .or(not_ready);
 
-            *context.support.write().expect("no panic while held") = support;
+            *context.support.write() = support;
         }
     }
 
@@ -560,7 +549,7 @@ async fn observe(
             version.runtime_version.trim_start_matches('v')
         ),
         port,
-        support: context.support.read().expect("no panic while held").clone(),
+        support: context.support.read().clone(),
         now: Timestamp::now(),
     }
 }

@@ -9,7 +9,7 @@
 mod tests;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use ::controller_runtime::failure::{is_not_found, message};
@@ -21,6 +21,7 @@ use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
 use json_tree::{Value, json};
 use k8s_openapi::api::core::v1::{Node, Pod, PodCertificateProjection, ServiceAccount};
+use parking_lot::{Mutex, MutexGuard};
 use rcgen::{CertificateParams, DistinguishedName, KeyPair, RsaKeySize};
 
 use crate::model::spec;
@@ -267,7 +268,7 @@ impl PodCertificates {
     }
 
     fn lock(&self) -> MutexGuard<'_, IssuanceBySource> {
-        self.sources.lock().unwrap_or_else(PoisonError::into_inner)
+        self.sources.lock()
     }
 }
 

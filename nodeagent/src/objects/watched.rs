@@ -6,7 +6,7 @@
 //! Upstream: `pkg/kubelet/util/manager`.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use ::controller_runtime::failure::is_not_found;
@@ -14,6 +14,7 @@ use ::controller_runtime::{Client, ObjectKey, ResourceType, TypedWatcher, WatchS
 use k8s_openapi::Metadata;
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use parking_lot::{Mutex, MutexGuard};
 use serde::de::DeserializeOwned;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -268,7 +269,7 @@ impl<K: ConfigMapOrSecret> WatchedObjects<K> {
     }
 
     fn lock(&self) -> MutexGuard<'_, WatchedObjectsState<K>> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

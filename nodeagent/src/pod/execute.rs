@@ -1,6 +1,5 @@
 //! Executes the actions of a plan. All decisions are in the plan.
 
-use std::sync::PoisonError;
 use std::time::Instant;
 
 use jiff::Timestamp;
@@ -305,8 +304,7 @@ impl PodSync {
         let created = context.runtime.run_sandbox(config, handler).await;
 
         if is_ordinary {
-            let failures = context.sandbox_failures.lock();
-            let mut failures = failures.unwrap_or_else(PoisonError::into_inner);
+            let mut failures = context.sandbox_failures.lock();
 
             match &created {
                 Ok(_) => failures.on_start(),

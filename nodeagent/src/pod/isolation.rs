@@ -24,7 +24,7 @@ pub async fn of(context: &AgentContext, pod: &Pod, observed: &RuntimePod) -> Res
     let handler = handler(context, pod, observed).await?;
 
     let (namespaces, recursive_read_only) = {
-        let support = context.support.read().expect("no panic while held");
+        let support = context.support.read();
 
         (
             support.user_namespaces(&handler),

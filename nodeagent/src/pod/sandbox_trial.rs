@@ -3,7 +3,6 @@
 //!
 //! The sandbox has a label of its own, so the supervisor never sees it.
 
-use std::sync::PoisonError;
 use std::time::{Duration, Instant};
 
 use jiff::Timestamp;
@@ -118,10 +117,7 @@ async fn judge(context: &AgentContext) -> Result<(), SandboxTrialError> {
     clean_up(context).await;
     started?;
 
-    let failures = context
-        .sandbox_failures
-        .lock()
-        .unwrap_or_else(PoisonError::into_inner);
+    let failures = context.sandbox_failures.lock();
 
     if !tries_network && failures.are_widespread(Instant::now()) {
         return Err(SandboxTrialError::Network);

@@ -325,12 +325,7 @@ impl Supervisor {
             return Ok(Vec::new());
         }
 
-        let strict_groups = self
-            .context
-            .support
-            .read()
-            .expect("no panic while held")
-            .strict_groups();
+        let strict_groups = self.context.support.read().strict_groups();
 
         let supported = features::NodeFeatures {
             strict_groups,

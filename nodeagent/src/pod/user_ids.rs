@@ -10,9 +10,9 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 
 use json_tree::{Value, json};
+use parking_lot::Mutex;
 
 use crate::container::security::IDS_PER_POD;
 
@@ -47,7 +47,7 @@ pub enum UserIdError {
 
 /// Returns the first of the ids that a pod's user namespace uses. `pods` contains the directories of all pods.
 pub fn assign(etc: &Path, pods: &Path, uid: &str) -> Result<u32, UserIdError> {
-    let _one = ASSIGNING.lock().unwrap_or_else(PoisonError::into_inner);
+    let _one = ASSIGNING.lock();
 
     if let Some((first, _)) = assigned(&pods.join(uid))? {
         return Ok(first);

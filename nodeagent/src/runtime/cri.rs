@@ -7,9 +7,10 @@
 //! Upstream: `k8s.io/cri-client/pkg`.
 
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use prost::Message;
 use proto::containerd::{Envelope, FileSystem, SubscribeRequest, TaskExit};
 use proto::cri as api;
@@ -118,7 +119,7 @@ async fn repeat<F: Future<Output = Result<(), tonic::Status>>>(
             tracing::debug!(%error, "no event stream from containerd, polling");
         }
 
-        *events.pause_image.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        *events.pause_image.lock() = None;
 
         // Events between two subscriptions are lost, so the caller has to look.
         events.changed.notify_one();
@@ -609,12 +610,7 @@ impl ContainerRuntime for CriClient {
         );
 
         Box::pin(async move {
-            let known = || {
-                self.events
-                    .pause_image
-                    .lock()
-                    .unwrap_or_else(PoisonError::into_inner)
-            };
+            let known = || self.events.pause_image.lock();
 
             if let Some(name) = known().clone() {
                 return Ok(name);

@@ -1,8 +1,8 @@
 //! The ids of ended sandboxes and containers, on their way from the runtime's events to the agent.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 /// Clients that only ask for the status never take an id.
@@ -17,7 +17,7 @@ pub struct ExitQueue {
 impl ExitQueue {
     /// Returns false if the id is lost.
     pub fn push(&self, id: String) -> bool {
-        let mut ids = self.ids.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut ids = self.ids.lock();
         let has_room = ids.len() < IDS_MAX;
         ids.extend(has_room.then_some(id));
         self.added.notify_one();
@@ -26,12 +26,7 @@ impl ExitQueue {
 
     pub async fn next(&self) -> String {
         loop {
-            if let Some(id) = self
-                .ids
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .pop_front()
-            {
+            if let Some(id) = self.ids.lock().pop_front() {
                 return id;
             }
 

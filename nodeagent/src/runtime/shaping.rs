@@ -3,8 +3,9 @@
 use std::fs::File;
 use std::io::{BufRead as _, BufReader};
 use std::path::Path;
-use std::sync::{Mutex, PoisonError};
 use std::time::SystemTime;
+
+use parking_lot::Mutex;
 
 const MODULES: [&str; 5] = ["sch_tbf", "sch_ingress", "cls_u32", "act_mirred", "ifb"];
 
@@ -27,7 +28,7 @@ pub fn missing_modules() -> Vec<&'static str> {
         .and_then(|file| file.modified())
         .ok();
 
-    let mut last = LAST.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut last = LAST.lock();
     last.take_if(|search| search.listed != listed);
 
     let search = last.get_or_insert_with(|| ModuleSearch {

@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use api_objects::datasets::Dataset;
+use parking_lot::Mutex;
 
 use crate::tree::{self, WalkEntry, WalkVisitor};
 
@@ -76,31 +77,24 @@ pub struct DiskUsageCache {
 impl DiskUsageCache {
     /// Stores the use of all built-in volumes that are directories.
     pub fn set_volumes(&self, volumes: BTreeMap<Dataset, VolumeUse>) {
-        *self.volumes.lock().unwrap_or_else(PoisonError::into_inner) = Some(Arc::new(volumes));
+        *self.volumes.lock() = Some(Arc::new(volumes));
     }
 
     /// The use of the built-in volumes that are directories; `None` until all have been measured.
     pub fn volumes(&self) -> Option<Arc<BTreeMap<Dataset, VolumeUse>>> {
-        self.volumes
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+        self.volumes.lock().clone()
     }
 
     /// Stores the figures that a storage driver has given for the volume at `path`.
     pub fn report(&self, path: &Path, figures: FsStats, now: Instant) {
-        let mut reported = self.reported.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut reported = self.reported.lock();
         reported.retain(|_, (at, _)| now.duration_since(*at) < REPORT_KEPT);
         reported.insert(path.to_owned(), (now, figures));
     }
 
     /// The recent figures of a storage driver for the volume at `path`.
     pub fn reported(&self, path: &Path, now: Instant) -> Option<FsStats> {
-        let (at, figures) = *self
-            .reported
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .get(path)?;
+        let (at, figures) = *self.reported.lock().get(path)?;
 
         (now.duration_since(at) < REPORT_KEPT).then_some(figures)
     }
@@ -110,18 +104,14 @@ impl DiskUsageCache {
     pub fn of(&self, directory: &Path, now: Instant) -> Option<DiskUsage> {
         let is_recent = |at: Instant| now.duration_since(at) < KEPT;
 
-        if let Some((at, size)) = self
-            .counted
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .get(directory)
+        if let Some((at, size)) = self.counted.lock().get(directory)
             && is_recent(*at)
         {
             return *size;
         }
 
         let size = count(directory, FILES_MAX).ok();
-        let mut known = self.counted.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.counted.lock();
         known.retain(|_, (at, _)| is_recent(*at));
         known.insert(directory.to_owned(), (now, size));
         size

@@ -1,8 +1,9 @@
 //! The recent CPU usage of cgroups. The kernel only counts CPU time, so a usage needs two readings.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 /// The last reading of each cgroup, by path. There are as many entries as cgroups at the last reading.
 #[derive(Debug, Default)]
@@ -20,7 +21,7 @@ pub struct RecentUsageRequests(Mutex<Option<(Instant, Instant)>>);
 impl RecentUsageRequests {
     /// Notes a request. Returns how long it has to wait between two readings, unless earlier requests have caused them.
     pub fn note(&self, now: Instant) -> Option<Duration> {
-        let mut requests = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut requests = self.0.lock();
 
         let first = requests
             .filter(|(_, last)| now - *last < DEMAND_LASTS)
@@ -31,10 +32,7 @@ impl RecentUsageRequests {
     }
 
     pub fn lasts(&self, now: Instant) -> bool {
-        self.0
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .is_some_and(|(_, last)| now - last < DEMAND_LASTS)
+        self.0.lock().is_some_and(|(_, last)| now - last < DEMAND_LASTS)
     }
 }
 
@@ -50,7 +48,7 @@ struct CpuReading {
 impl CpuRates {
     /// Replaces the readings. `times` has the path and the CPU time of every cgroup.
     pub fn update(&self, times: impl IntoIterator<Item = (String, u64)>, now: Instant) {
-        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.0.lock();
 
         let next = times.into_iter().map(|(path, total)| {
             let before = known.get(&path);
@@ -68,11 +66,7 @@ impl CpuRates {
 
     /// The usage of a cgroup in nanoseconds per second; `None` before its second reading.
     pub fn of(&self, path: &str) -> Option<u64> {
-        self.0
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .get(path)
-            .and_then(|reading| reading.rate)
+        self.0.lock().get(path).and_then(|reading| reading.rate)
     }
 }
 

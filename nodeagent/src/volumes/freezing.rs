@@ -6,9 +6,9 @@
 //! which nothing uses. All functions block.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use api_objects::directories::ROOT;
+use parking_lot::{Mutex, MutexGuard};
 use rustix::mount::{UnmountFlags, mount_bind, unmount};
 use values::mountinfo::{self, MountEntry};
 
@@ -27,7 +27,7 @@ pub(super) fn arrange() {
         return;
     }
 
-    let _held = ORDER.lock().unwrap_or_else(PoisonError::into_inner);
+    let _held = ORDER.lock();
 
     let (Ok(root), Ok(table)) = (Path::new(ROOT).canonicalize(), std::fs::read(mountinfo::PATH)) else {
         return;
@@ -48,7 +48,7 @@ pub(super) fn arrange() {
 
 /// Removes the further mount of a volume file that is about to be unmounted. It gets none until the result is dropped.
 pub(super) fn release(directory: &Path) -> MutexGuard<'static, ()> {
-    let held = ORDER.lock().unwrap_or_else(PoisonError::into_inner);
+    let held = ORDER.lock();
     remove(directory);
     held
 }

@@ -8,11 +8,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind, Read};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 
 use api_objects::ids::{SnapshotId, VolumeName};
 use command::failure::{Failure, FailureCode};
 use jiff::Timestamp;
+use parking_lot::Mutex;
 use raft_store::backup::{ArchiveFrame, FrozenState};
 use raft_store::{Revision, View};
 use serde::{Deserialize, Serialize};
@@ -237,7 +237,7 @@ pub fn amend(
     change: impl FnOnce(&mut Backup),
 ) -> Result<(), Failure> {
     static AMENDING: Mutex<()> = Mutex::new(());
-    let _held = AMENDING.lock().unwrap_or_else(PoisonError::into_inner);
+    let _held = AMENDING.lock();
 
     let Some(mut backup) = list(dir)?.into_iter().find(is_it) else {
         return Ok(());

@@ -14,11 +14,12 @@ mod voters;
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use command::failure::{Failure, FailureCode};
 use command::private_file::write_private;
 use futures::{FutureExt as _, StreamExt as _};
+use parking_lot::Mutex;
 use raft_store::peers::Member;
 use raft_store::{MemberId, Store, StoreOptions};
 use tokio_util::sync::CancellationToken;
@@ -258,7 +259,7 @@ async fn answer(
 
             let taking = tasks::spawn_blocking(move || {
                 let grant = serde_json::from_slice(&message).ok()?;
-                let mut credentials = credentials.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut credentials = credentials.lock();
                 serde_json::to_vec(&credentials.take(&grant, jiff::Timestamp::now())).ok()
             });
 

@@ -2,9 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use api_objects::ids::VolumeName;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -30,7 +31,7 @@ impl SeenLocks {
         paths: impl Iterator<Item = &'a String>,
         now: Instant,
     ) -> BTreeMap<String, Instant> {
-        let mut seen = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut seen = self.0.lock();
         let before = seen.remove(repository).unwrap_or_default();
 
         let first_seen: BTreeMap<_, _> = paths

@@ -4,7 +4,7 @@
 //! A generation gets its extent when it is complete. An interrupted copy therefore leaves nothing that a start would read.
 
 use std::io;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use mvcc::Revision;
 use proto::peer::HistoryReply;
@@ -91,7 +91,7 @@ impl HistoryReader {
 impl IncomingGeneration {
     /// Prepares the generation before the oldest one; `None` if the history has all that the limits allow. Blocks on the disk.
     pub(crate) fn begin(history: &Arc<History>) -> Option<Self> {
-        let _writing = history.writing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _writing = history.writing.lock();
         let oldest = history.oldest();
         let retention = history.retention();
         let is_behind = history.inventory().is_behind;
@@ -130,7 +130,7 @@ impl IncomingGeneration {
     pub(crate) fn take(mut self, page: HistoryReply) -> io::Result<PageOutcome> {
         let history = self.history.clone();
         let after = Revision(page.after);
-        let _writing = history.writing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _writing = history.writing.lock();
         let generation = self.generation.clone().expect("a complete copy takes no page");
 
         if after >= self.wanted() || !history.has_room_for(generation.bytes()) {

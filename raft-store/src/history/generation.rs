@@ -17,10 +17,11 @@
 use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 
 use mvcc::Revision;
+use parking_lot::Mutex;
 
 use super::index;
 use super::mark::RevisionTime;
@@ -307,10 +308,8 @@ impl HistoryGeneration {
     }
 
     /// A panic of sled while the database is opened leaves it closed.
-    fn handle(&self) -> std::sync::MutexGuard<'_, DatabaseHandle> {
-        self.handle
-            .lock()
-            .unwrap_or_else(std::sync::PoisonError::into_inner)
+    fn handle(&self) -> parking_lot::MutexGuard<'_, DatabaseHandle> {
+        self.handle.lock()
     }
 }
 

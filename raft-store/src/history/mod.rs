@@ -26,10 +26,11 @@ mod tests;
 use std::collections::VecDeque;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use mvcc::{Change, Revision, StoreState};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 use crate::env::{Clock, Env};
@@ -298,7 +299,7 @@ impl History {
                 history.write();
             }
 
-            let _writing = history.writing.lock().unwrap_or_else(PoisonError::into_inner);
+            let _writing = history.writing.lock();
             let generations = history.inventory().generations.clone();
             generations.iter().for_each(|(_, generation)| generation.close());
         });
@@ -338,7 +339,7 @@ impl History {
 
     /// Writes the recent changes, and removes generations beyond the limits.
     fn write(&self) {
-        let _writing = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _writing = self.writing.lock();
         self.inventory().changed_bytes = 0;
         let retention = self.inventory().retention;
 
@@ -495,11 +496,11 @@ impl History {
     }
 
     fn offsets(&self) -> MutexGuard<'_, DateOffsets> {
-        self.offsets.lock().expect("no panic while the lock is held")
+        self.offsets.lock()
     }
 
     fn inventory(&self) -> MutexGuard<'_, HistoryInventory> {
-        self.inventory.lock().expect("no panic while the lock is held")
+        self.inventory.lock()
     }
 }
 

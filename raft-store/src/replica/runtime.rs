@@ -10,12 +10,12 @@ pub(super) mod queue;
 mod watch;
 
 use std::io;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use openraft::impls::TokioRuntime as Tokio;
 use openraft::rt::AsyncRuntime;
+use parking_lot::Mutex;
 
 #[derive(Debug)]
 pub(crate) struct EngineRuntime(Tokio);
@@ -89,11 +89,6 @@ impl AsyncRuntime for EngineRuntime {
 fn spend_budget(context: &mut Context<'_>) -> Poll<()> {
     ready!(tokio::task::coop::poll_proceed(context)).made_progress();
     Poll::Ready(())
-}
-
-/// The supervisor reads the channels of an engine that has panicked.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

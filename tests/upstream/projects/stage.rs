@@ -2,9 +2,9 @@
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use anyhow::{Context as _, Error, Result, bail, ensure};
+use parking_lot::{Mutex, MutexGuard};
 use serde_json::Value;
 use tests::cluster::{DevServer, cache, kontiki};
 use tests::hosts::Hosts;
@@ -281,7 +281,7 @@ pub(crate) fn alone() -> Option<(PathBuf, MutexGuard<'static, ()>)> {
         return None;
     }
 
-    Some((projects, ALONE.lock().unwrap_or_else(PoisonError::into_inner)))
+    Some((projects, ALONE.lock()))
 }
 
 /// The folder of published projects, or a message that they are skipped.

@@ -8,10 +8,10 @@
 use std::io::Write as _;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use parking_lot::Mutex;
 use tests::cluster::{cache, kontiki, kubectl};
 use tests::hosts::Hosts;
 use tests::local::LocalCluster;
@@ -44,7 +44,7 @@ fn play(sources: [Source; 5]) -> Result<()> {
 fn play_scripts(scripts: &[&str], sources: [Source; 5]) -> Result<()> {
     // A cluster of upstream needs the CPUs of the machine.
     static ALONE: Mutex<()> = Mutex::new(());
-    let _alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
+    let _alone = ALONE.lock();
     let upstream = tests::upstream::folder();
 
     let missing =

@@ -1,10 +1,11 @@
 //! Cache of tokens whose signature was verified recently.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use aws_lc_rs::digest;
 use jiff::{SignedDuration, Timestamp};
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::tokens::SignedClaims;
 use crate::user::UserInfo;
@@ -83,7 +84,7 @@ impl TokenCache {
 
     fn lock(&self) -> MutexGuard<'_, CachedTokens> {
         // A panic cannot leave an entry half written, so that the cache stays usable.
-        self.tokens.lock().unwrap_or_else(PoisonError::into_inner)
+        self.tokens.lock()
     }
 }
 

@@ -9,9 +9,9 @@
 //! Upstream: `k8s.io/apiserver/pkg/endpoints/filters/impersonation`.
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Mutex, PoisonError};
 
 use http::HeaderMap;
+use parking_lot::Mutex;
 use values::go;
 use values::percent;
 
@@ -158,12 +158,7 @@ impl Impersonation {
         wanted: &UserInfo,
         request: &RequestAttributes,
     ) -> Result<UserInfo, Forbidden> {
-        let last = self
-            .last
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .get(&requester.name)
-            .copied();
+        let last = self.last.lock().get(&requester.name).copied();
 
         let others = MODES.into_iter().filter(|mode| Some(*mode) != last);
         let mut refusal = None;
@@ -190,7 +185,7 @@ impl Impersonation {
     }
 
     fn remember(&self, requester: &UserInfo, mode: ImpersonationMode) {
-        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.last.lock();
 
         if last.len() >= REMEMBERED_MAX && !last.contains_key(&requester.name) {
             last.clear();

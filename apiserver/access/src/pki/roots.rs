@@ -1,7 +1,8 @@
 //! Trusted authorities that are replaced while TLS uses them. New connections are verified with the new ones.
 
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
+use parking_lot::RwLock;
 use rustls::client::danger::{ServerCertVerified, ServerCertVerifier};
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
@@ -48,7 +49,7 @@ impl TrustedRoots {
     /// Trusts only these authorities from now on.
     pub fn replace(&self, roots: &[CertificateDer<'static>]) {
         let verifiers = Verifiers::new(roots);
-        *self.0.write().unwrap_or_else(PoisonError::into_inner) = verifiers;
+        *self.0.write() = verifiers;
     }
 
     /// Returns the configuration of a client that trusts these authorities and shows `identity`.
@@ -70,7 +71,7 @@ impl TrustedRoots {
     }
 
     fn current(&self) -> Arc<Verifiers> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.read().clone()
     }
 }
 

@@ -2,8 +2,9 @@
 //! Only requests that need a token before that have to wait.
 
 use std::path::Path;
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::Arc;
 
+use parking_lot::{RwLock, RwLockReadGuard};
 use tokio::sync::watch;
 
 use super::claims::TokenClaims;
@@ -150,7 +151,7 @@ impl ServiceAccountSigner {
             .map(|generation| generation.id.clone())
             .collect();
 
-        *self.rotated.write().unwrap_or_else(PoisonError::into_inner) = RotatedKeys { trusted, former };
+        *self.rotated.write() = RotatedKeys { trusted, former };
         true
     }
 
@@ -179,7 +180,7 @@ impl ServiceAccountSigner {
     }
 
     fn rotated(&self) -> RwLockReadGuard<'_, RotatedKeys> {
-        self.rotated.read().unwrap_or_else(PoisonError::into_inner)
+        self.rotated.read()
     }
 
     /// Returns whether the key is available.

@@ -15,11 +15,12 @@ use bytes::Bytes;
 use std::collections::VecDeque;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
+
+use parking_lot::{Mutex, MutexGuard};
 
 /// Size limits of the buffer and of a batch. Events with bodies can have megabytes, so their number is no bound.
 const WAITING_BYTES_MAX: usize = 32 << 20;
@@ -416,6 +417,6 @@ impl AuditWebhookBackend {
     }
 
     fn waiting(&self) -> MutexGuard<'_, EventBuffer> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+        self.waiting.lock()
     }
 }

@@ -15,9 +15,11 @@ use json_tree::json;
 use serde::Deserialize;
 use std::collections::HashMap;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
+
+use parking_lot::Mutex;
 
 /// Time limit of one review with all its attempts, as upstream.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -180,7 +182,7 @@ impl WebhookTokenAuthenticator {
     }
 
     fn kept_answer(&self, key: &[u8; 32]) -> Option<ReviewResult> {
-        let answers = self.answers.lock().unwrap_or_else(PoisonError::into_inner);
+        let answers = self.answers.lock();
 
         answers
             .get(key)
@@ -189,7 +191,7 @@ impl WebhookTokenAuthenticator {
     }
 
     fn keep(&self, key: [u8; 32], answer: ReviewResult) {
-        let mut answers = self.answers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut answers = self.answers.lock();
 
         if answers.len() >= ANSWERS_MAX {
             // Any client can cause refusals, so they make room first.

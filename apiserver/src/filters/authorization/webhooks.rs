@@ -14,11 +14,13 @@ use bytes::Bytes;
 use sha2::{Digest as _, Sha256};
 use std::cell::RefCell;
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::time::Instant;
+
+use parking_lot::{Mutex, MutexGuard};
 
 /// Number of cached answers of a webhook, as upstream.
 const ANSWERS_MAX: usize = 8192;
@@ -246,6 +248,6 @@ impl AuthorizationWebhook {
     }
 
     fn answers(&self) -> MutexGuard<'_, VerdictCache> {
-        self.answers.lock().unwrap_or_else(PoisonError::into_inner)
+        self.answers.lock()
     }
 }

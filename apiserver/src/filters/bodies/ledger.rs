@@ -2,8 +2,10 @@
 //! that holds less takes bytes from the one that holds the most, from a request that has not begun its work.
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
+
+use parking_lot::{Mutex, MutexGuard};
 
 pub(super) struct BodyLedger {
     bytes_max: usize,
@@ -66,7 +68,7 @@ impl BodyLedger {
     }
 
     fn state(&self) -> MutexGuard<'_, BodyLedgerState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

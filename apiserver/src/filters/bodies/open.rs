@@ -5,7 +5,9 @@ use super::{SMALL_BYTES, retry_later};
 use crate::filters::parties::{PartyShares, ShareGuard};
 use crate::resources::status::ApiResult;
 use listener::TrackedConnection;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 /// The parts of the server's memory for open requests, and for what they keep besides.
 const OPEN_DIVISOR: usize = 4;
@@ -86,7 +88,7 @@ impl OpenRequests {
 impl RequestMemory {
     /// Sets the size of what only this request keeps in memory, such as versions that the store no longer has.
     pub(crate) fn keep(&self, bytes: usize) -> ApiResult<()> {
-        let mut kept = self.kept.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut kept = self.kept.lock();
 
         if kept.resize(if bytes > SMALL_BYTES { bytes } else { 0 }) {
             return Ok(());

@@ -12,11 +12,12 @@ use nix::time::{ClockId, clock_gettime};
 use std::collections::HashMap;
 use std::hash::BuildHasher as _;
 use std::pin::pin;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::Poll;
 use std::time::Duration;
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::time::Instant;
+
+use parking_lot::{Mutex, MutexGuard};
 
 /// CPU time of a step that is too long for a thread that also serves other requests.
 const STEP_MAX: Duration = Duration::from_millis(100);
@@ -127,7 +128,7 @@ impl CpuLimiter {
     }
 
     fn costly(&self) -> MutexGuard<'_, HashMap<u64, Instant, RandomState>> {
-        self.costly.lock().unwrap_or_else(PoisonError::into_inner)
+        self.costly.lock()
     }
 }
 

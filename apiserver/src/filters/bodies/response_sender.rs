@@ -14,10 +14,12 @@ use futures::future::BoxFuture;
 use http_body::Frame;
 use std::collections::VecDeque;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
 use tokio::sync::{Notify, mpsc};
+
+use parking_lot::{Mutex, MutexGuard};
 
 /// Number of places between the sender and the connection. A piece waits until one is free for each this many of its bytes.
 const PLACES: usize = 64;
@@ -257,7 +259,7 @@ impl InlinePieces {
     }
 
     fn lock(&self) -> MutexGuard<'_, (VecDeque<Result<Bytes, BrokenResponse>>, usize)> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

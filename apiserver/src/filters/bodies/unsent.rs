@@ -7,11 +7,13 @@ use http_body::{Frame, SizeHint};
 use listener::TrackedConnection;
 use std::collections::{BTreeMap, HashMap};
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::{Duration, SystemTime};
 use tokio::sync::Notify;
 use tokio::time::Instant;
+
+use parking_lot::{Mutex, MutexGuard};
 
 /// Unread bytes from which on a party has no room while all parties have the total. Otherwise it may have half of that.
 const CROWDED_PARTY_BYTES_MAX: usize = 1 << 20;
@@ -106,7 +108,7 @@ impl UnsentResponses {
     }
 
     fn state(&self) -> MutexGuard<'_, UnsentState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -5,8 +5,10 @@ use super::level::PriorityLevel;
 use foldhash::quality::RandomState;
 use std::collections::HashMap;
 use std::hash::BuildHasher as _;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use parking_lot::Mutex;
 
 /// A level with fewer seats is not divided: half of it could be too little for one list.
 const NOMINAL_MIN: u32 = 16;
@@ -33,7 +35,7 @@ impl PartySeats {
     }
 
     fn left(&self, key: u64, seats: u32) -> Arc<Semaphore> {
-        let mut all = self.left.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.left.lock();
 
         if let Some(left) = all.get(&key).and_then(Weak::upgrade) {
             return left;

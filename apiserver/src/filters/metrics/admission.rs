@@ -4,9 +4,10 @@
 //! `k8s.io/apiserver/pkg/admission/plugin/policy/mutating/metrics`.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 use values::metrics::{Histogram, MetricsPage};
+
+use parking_lot::Mutex;
 
 /// Series of one family. Their names come from the configurations of users, so they are limited.
 const SERIES_MAX: usize = 10_000;
@@ -34,7 +35,7 @@ impl CounterFamily {
     }
 
     fn add(&self, labels: String) {
-        let mut series = self.series.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut series = self.series.lock();
 
         if series.len() < SERIES_MAX || series.contains_key(&labels) {
             *series.entry(labels).or_default() += 1;
@@ -44,7 +45,7 @@ impl CounterFamily {
     fn write(&self, out: &mut MetricsPage) {
         out.family(self.name, "counter", self.help);
 
-        for (labels, count) in &*self.series.lock().unwrap_or_else(PoisonError::into_inner) {
+        for (labels, count) in &*self.series.lock() {
             out.sample(self.name, labels, count);
         }
     }
@@ -69,7 +70,7 @@ impl HistogramFamily {
     }
 
     fn add(&self, labels: String, took: Duration) {
-        let mut series = self.series.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut series = self.series.lock();
 
         if series.len() < SERIES_MAX || series.contains_key(&labels) {
             series
@@ -82,7 +83,7 @@ impl HistogramFamily {
     fn write(&self, out: &mut MetricsPage) {
         out.family(self.name, "histogram", self.help);
 
-        for (labels, histogram) in &*self.series.lock().unwrap_or_else(PoisonError::into_inner) {
+        for (labels, histogram) in &*self.series.lock() {
             histogram.write(self.name, labels, out);
         }
     }

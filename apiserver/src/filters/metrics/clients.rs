@@ -6,11 +6,13 @@ use http::{Method, StatusCode};
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll};
 use std::time::Instant;
 use values::metrics::{Histogram, MetricsPage};
+
+use parking_lot::Mutex;
 
 /// Upper bounds of the durations in seconds, as in upstream.
 const SECONDS: [f64; 12] = [0.005, 0.025, 0.1, 0.25, 0.5, 1.0, 2.0, 4.0, 8.0, 15.0, 30.0, 60.0];
@@ -49,7 +51,7 @@ struct MethodMetrics {
 impl ClientMetrics {
     /// The counters of a component.
     pub(crate) fn of(&self, component: &str) -> Arc<ComponentRequests> {
-        let mut clients = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut clients = self.0.lock();
 
         if let Some(counts) = clients.get(component) {
             return counts.clone();

@@ -3,8 +3,9 @@
 //! Upstream: `k8s.io/component-base/metrics/prometheus/slis`.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use values::metrics::MetricsPage;
+
+use parking_lot::{Mutex, MutexGuard};
 
 const LAST: &str = "kubernetes_healthcheck";
 const TOTAL: &str = "kubernetes_healthchecks_total";
@@ -58,6 +59,6 @@ impl HealthMetrics {
     }
 
     fn results(&self) -> MutexGuard<'_, BTreeMap<(&'static str, String), CheckResults>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }

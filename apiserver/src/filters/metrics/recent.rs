@@ -4,9 +4,10 @@
 use json_tree::json;
 use schema::Tree;
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
+
+use parking_lot::Mutex;
 
 const PERIOD: Duration = Duration::from_secs(10);
 /// Number of periods that are counted, including the incomplete one.
@@ -46,7 +47,7 @@ impl RecentCounts {
             .collect();
 
         let number = self.number();
-        let mut periods = self.periods.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut periods = self.periods.lock();
         let period = &mut periods[(number % PERIODS as u64) as usize];
 
         if period.number != number {
@@ -72,7 +73,7 @@ impl RecentCounts {
     pub(crate) fn report(&self) -> Tree {
         let number = self.number();
         let mut sums = BTreeMap::<Vec<String>, u32>::new();
-        let periods = self.periods.lock().unwrap_or_else(PoisonError::into_inner);
+        let periods = self.periods.lock();
 
         for period in periods
             .iter()

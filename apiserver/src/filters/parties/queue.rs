@@ -3,8 +3,10 @@
 //! or heavy requests therefore delays mostly itself, and every request gets its turn.
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use tokio::sync::oneshot;
+
+use parking_lot::{Mutex, MutexGuard};
 
 pub(crate) struct WeightedQueue {
     weight_max: usize,
@@ -85,7 +87,7 @@ impl WeightedQueue {
     }
 
     fn state(&self) -> MutexGuard<'_, WeightedQueueState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

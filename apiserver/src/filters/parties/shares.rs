@@ -4,7 +4,9 @@
 
 use foldhash::fast::RandomState;
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::{Mutex, MutexGuard};
 
 const CROWDED_DIVISOR: usize = 16;
 
@@ -62,7 +64,7 @@ impl PartyShares {
     }
 
     fn state(&self) -> MutexGuard<'_, SharesState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

@@ -4,7 +4,9 @@
 
 use crate::config_files::ManifestFolder;
 use schema::Tree;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 /// A value that is made from all objects of a folder.
 pub(super) struct FolderValue<T> {
@@ -27,7 +29,7 @@ impl<T> FolderValue<T> {
 
     /// The value for the objects that the folder has now.
     pub(super) fn current(&self, make: impl FnOnce(&[Tree]) -> T) -> Arc<T> {
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.known.lock();
         let objects = self.folder.objects();
 
         if let Some(known) = &*known

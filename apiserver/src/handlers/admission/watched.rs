@@ -5,8 +5,10 @@ use crate::state::reviewers::AdmissionContext;
 use arc_swap::ArcSwap;
 use mvcc::{Interest, Revision, View};
 use raft_store::{Store, StoreWatcher};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+
+use parking_lot::Mutex;
 
 /// A value that is made from all objects of some resources.
 pub(super) struct WatchedValue<T> {
@@ -56,7 +58,7 @@ impl<T: Default> WatchedValue<T> {
     }
 
     fn catch_up(&self, store: &Store, wanted: Revision, make: impl FnOnce(&View, &T) -> T) {
-        let mut watchers = self.watchers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut watchers = self.watchers.lock();
 
         // Another request may have done it while this one waited for the lock.
         if self.known.load(Ordering::Acquire) >= wanted.0 {

@@ -13,10 +13,12 @@ use hyper::body::Incoming;
 use rustls::pki_types::ServerName;
 use std::error::Error as _;
 use std::io::ErrorKind;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 use tokio_rustls::TlsConnector;
+
+use parking_lot::Mutex;
 
 /// Number of connections without a request that a client keeps. More requests at the same time open more connections, which
 /// are closed afterwards.
@@ -145,7 +147,7 @@ impl HttpsPool {
 
     /// Takes a connection that is still open.
     fn kept(&self, destination: &DialTarget) -> Option<Http1Sender> {
-        let mut idle = self.idle.as_ref()?.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut idle = self.idle.as_ref()?.lock();
         idle.retain(|one| !one.sender.is_closed() && one.since.elapsed() < IDLE_TIME_MAX);
 
         let at = idle
@@ -157,7 +159,7 @@ impl HttpsPool {
 
     fn keep(&self, connection: IdleConnection) {
         let Some(idle) = &self.idle else { return };
-        let mut idle = idle.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut idle = idle.lock();
 
         if idle.len() == IDLE_MAX {
             idle.remove(0);

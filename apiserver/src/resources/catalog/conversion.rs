@@ -6,7 +6,9 @@ use crate::resources::status::ApiResult;
 use futures::future::BoxFuture;
 use mvcc::StoredObject;
 use schema::Tree;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
+
+use parking_lot::{Mutex, MutexGuard};
 
 /// Converts objects of one custom resource.
 pub trait CustomResourceConverter: Send + Sync {
@@ -148,9 +150,6 @@ impl ConversionCache {
     }
 
     fn known(&self) -> MutexGuard<'_, Conversions> {
-        self.0
-            .get_or_init(Arc::default)
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.0.get_or_init(Arc::default).lock()
     }
 }

@@ -3,8 +3,9 @@
 //! has the old one, so that clients always have to handle expired tokens.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 /// Time for which a superseded list can be continued.
 const TOKEN_LIFE: Duration = Duration::from_secs(300);
@@ -38,15 +39,12 @@ impl RevisionMarks {
 impl RevisionAges {
     /// Whether the revision was superseded longer ago than a token lives.
     pub(crate) fn is_expired(&self, revision: u64) -> bool {
-        revision < self.marks.lock().unwrap_or_else(PoisonError::into_inner).ended
+        revision < self.marks.lock().ended
     }
 
     /// Records the newest revision at the current time.
     pub(crate) fn mark(&self, now: Duration, newest: u64) {
-        self.marks
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .mark(now, newest);
+        self.marks.lock().mark(now, newest);
     }
 }
 

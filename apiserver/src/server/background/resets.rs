@@ -11,17 +11,13 @@ use crate::state::context::panicked;
 use crate::state::saved::SavedStates;
 use mvcc::{Revision, WriteOrigin};
 use raft_store::{ProposeError, RewindSummary};
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 /// Answers the requests until the server stops.
 pub(super) async fn run(server: Arc<ApiServerState>) {
     let Some(saved) = &server.saved else { return };
 
-    let requests = saved
-        .requests
-        .lock()
-        .unwrap_or_else(PoisonError::into_inner)
-        .take();
+    let requests = saved.requests.lock().take();
 
     let Some(mut requests) = requests else { return };
 

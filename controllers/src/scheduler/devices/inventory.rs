@@ -1,12 +1,13 @@
 //! The devices, classes and claims of the cluster, and which devices are in use. Each change updates it in place.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use api_objects::tree::{list_at, str_at};
 use controller_runtime::ObjectKey;
 use json_tree::Value;
 use kinds::resource_claims::CelDeviceSelector;
+use parking_lot::Mutex;
 
 use super::capacity::{ConsumedCapacity, amount, entries};
 use super::slice::{DevicePoolId, NumberedSelector, ResourceSlice, SliceDevice};
@@ -181,7 +182,7 @@ impl DeviceInventory {
     }
 
     pub(super) fn selector(&self, expression: &str) -> Result<NumberedSelector, String> {
-        let (known, last) = &mut *self.selectors.lock().unwrap_or_else(PoisonError::into_inner);
+        let (known, last) = &mut *self.selectors.lock();
 
         if let Some(selector) = known.get(expression) {
             return Ok(selector.clone());

@@ -1,13 +1,13 @@
 //! A ResourceSlice, prepared for many searches.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 
 use api_objects::node_affinity::NodeSelector;
 use api_objects::tree::{at, list_at, str_at};
 use controller_runtime::{ObjectMetadata, ObjectView};
 use json_tree::Value;
 use kinds::resource_claims::CelDeviceSelector;
+use parking_lot::Mutex;
 use serde::{Deserialize, Deserializer};
 
 use crate::scheduler::view::Node;
@@ -102,7 +102,7 @@ impl ResourceSlice {
 
 impl SliceDevice {
     pub(super) fn matches(&self, driver: &str, selector: &NumberedSelector) -> Result<bool, String> {
-        let mut results = self.results.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut results = self.results.lock();
 
         if let Some(known) = results.get(&selector.number) {
             return Ok(*known);

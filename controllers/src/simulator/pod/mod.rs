@@ -5,7 +5,7 @@ mod plan;
 #[cfg(test)]
 mod tests;
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use api_objects::tree::bool_at;
@@ -13,6 +13,7 @@ use controller_runtime::{
     Action, Cache, Client, DeleteOptions, ObjectKey, PatchKind, Reconcile, WatchSource, WorkQueue, failure,
 };
 use json_tree::json;
+use parking_lot::Mutex;
 
 use self::plan::{SimulatedPodAction, SimulatedPodView};
 use super::WORKERS;
@@ -77,10 +78,7 @@ impl Reconcile for SimulatedPodController {
         let pod = self.pods.get(key);
 
         if pod.as_ref().is_none_or(|pod| !pod.addresses().is_empty()) {
-            self.addresses
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .release(key);
+            self.addresses.lock().release(key);
         }
 
         let Some(pod) = pod else {
@@ -162,7 +160,7 @@ impl SimulatedPodController {
             own if !plan::wants_addresses(pod) => own,
             _ if host.is_empty() || bool_at(&pod.spec, "hostNetwork") == Some(true) => host.to_vec(),
             _ => {
-                let mut all = self.addresses.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut all = self.addresses.lock();
                 all.reserve(&self.pods, pod, &ranges(&node.tree))?
             }
         };

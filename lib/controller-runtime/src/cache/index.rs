@@ -11,9 +11,10 @@
 use std::borrow::Borrow;
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::hash::{BuildHasher as _, Hash, Hasher};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use api_objects::selector::LabelSelector;
+use parking_lot::Mutex;
 
 use crate::metadata::{Labels, ObjectKey};
 use crate::object::ReflectedObject;
@@ -315,8 +316,8 @@ impl ObjectSlot {
         Arc::clone(&self.lock())
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, Arc<dyn ReflectedObject>> {
-        self.0.1.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> parking_lot::MutexGuard<'_, Arc<dyn ReflectedObject>> {
+        self.0.1.lock()
     }
 }
 

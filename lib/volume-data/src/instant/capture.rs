@@ -7,14 +7,14 @@ use std::fs::File;
 use std::io::{self, Read as _, Seek as _, SeekFrom};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::failure::{ErrorContext as _, Result, WorkerError};
 use crate::jobs::{ScratchSpace, SourceVolume};
-use crate::link::lock;
 use crate::tree::{FileContents, FileEntry, TreeRoot};
 
 /// A smaller file is copied faster than a file is created and the original is synced.
@@ -187,7 +187,7 @@ impl VolumeCapture<'_> {
 
         let clone = Arc::new(tempfile::tempfile_in(&clones.directory).ok()?);
         rustix::fs::ioctl_ficlone(&*clone, contents.file()).ok()?;
-        lock(&clones.files).push(Arc::downgrade(&clone));
+        clones.files.lock().push(Arc::downgrade(&clone));
         self.cloned_bytes += bytes;
         self.kept.push(Some(clone));
         Some(CaptureSlot::Clone(self.kept.len() - 1))
@@ -245,7 +245,7 @@ impl CapturedFiles {
         match slot {
             CaptureSlot::Spool(base) => Ok(FileContents::of_copy(self.spool.clone(), base..base + bytes)),
             CaptureSlot::Clone(number) => {
-                let clone = lock(&self.kept)[number].take().ok_or(io::ErrorKind::NotFound)?;
+                let clone = self.kept.lock()[number].take().ok_or(io::ErrorKind::NotFound)?;
                 Ok(FileContents::of_copy(clone, 0..bytes))
             }
         }
@@ -302,7 +302,7 @@ impl Clones {
             return;
         }
 
-        for clone in std::mem::take(&mut *lock(&self.files))
+        for clone in std::mem::take(&mut *self.files.lock())
             .iter()
             .filter_map(Weak::upgrade)
         {

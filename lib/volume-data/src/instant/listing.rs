@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::capture::{CaptureSlot, CapturedFiles};
 use crate::failure::{Result, WorkerError, quoted};
-use crate::link::lock;
 use crate::tree::{FileContents, FileEntry, SpillLog, TreeRoot};
 
 pub(crate) struct FileListing {
@@ -77,7 +77,7 @@ impl FileListing {
 
     /// Notes that the copy of a file is missing or inexact. After a live pass it counts as changed, and the last pass fails.
     pub fn miss(&self, record: &ListedFile, error: &io::Error) {
-        let mut missed = lock(&self.missed);
+        let mut missed = self.missed.lock();
         missed.numbers.insert(record.number);
 
         missed.reason.get_or_insert_with(|| WorkerError::Operation {
@@ -87,12 +87,12 @@ impl FileListing {
     }
 
     pub fn has_missed(&self, record: &ListedFile) -> bool {
-        lock(&self.missed).numbers.contains(&record.number)
+        self.missed.lock().numbers.contains(&record.number)
     }
 
     /// Returns the result of the last pass, with the first cause if it has failed.
     pub(super) fn check(&self, result: Result<()>) -> Result<()> {
-        let Some(reason) = lock(&self.missed).reason.clone() else {
+        let Some(reason) = self.missed.lock().reason.clone() else {
             return result;
         };
 

@@ -1,10 +1,11 @@
 //! Lists a volume, and decides for each file whether the pass before has copied it.
 
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::Timestamp;
+use parking_lot::Mutex;
 
 use super::capture::VolumeCapture;
 use super::listing::{ContentState, FileListing, ListedFile, ScanSummary};

@@ -2,11 +2,12 @@
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::ops::Range;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 
 use api_objects::ids;
 use bytes::Bytes;
+use parking_lot::Mutex;
 use rustic_core::repofile::{ConfigFile, MasterKey, SnapshotFile, SnapshotId};
 use rustic_core::{
     BytesList, Credentials, ErrorKind, FileType, Id, KeyOptions, OpenStatus, ReadBackend, Repository,
@@ -14,7 +15,7 @@ use rustic_core::{
 };
 
 use crate::failure::{ErrorContext as _, Result, WorkerError};
-use crate::link::{WorkerPipes, lock};
+use crate::link::WorkerPipes;
 use crate::requests::{FILE_BYTES_MAX, RepositoryFileKind, RepositoryFileName, StorageOperation};
 use crate::volume_commands::{RepositoryKey, ResticSnapshot};
 
@@ -162,7 +163,7 @@ impl RusticBackend {
 
     /// Returns a result of rustic, or the first error of the server since the last call.
     pub fn explain<T>(&self, operation: &str, result: RusticResult<T>) -> Result<T> {
-        match (lock(&self.failure).take(), result) {
+        match (self.failure.lock().take(), result) {
             (Some(failure), _) => Err(failure),
             (None, result) => result
                 .map_err(|error| one_line(&error.display_log()))
@@ -171,7 +172,7 @@ impl RusticBackend {
     }
 
     pub fn has_failed(&self) -> bool {
-        lock(&self.failure).is_some() || self.link.is_broken()
+        self.failure.lock().is_some() || self.link.is_broken()
     }
 
     pub fn files(&self, kind: RepositoryFileKind) -> Result<Vec<(Id, u32)>> {
@@ -204,7 +205,7 @@ impl RusticBackend {
 
     pub fn remove_file(&self, name: RepositoryFileName) -> Result<()> {
         let operation = format!("remove {} from the destination", name.path());
-        lock(&self.cache).remove(name);
+        self.cache.lock().remove(name);
 
         self.link
             .request(&operation, self.number, StorageOperation::Remove(name), &[])
@@ -213,11 +214,13 @@ impl RusticBackend {
 
     /// Reads a file, and checks it against its name.
     pub fn whole(&self, name: RepositoryFileName) -> Result<Bytes> {
-        if let Some((_, content)) = lock(&self.drafts).iter().find(|(draft, _)| *draft == name) {
+        if let Some((_, content)) = self.drafts.lock().iter().find(|(draft, _)| *draft == name) {
             return Ok(content.clone());
         }
 
-        if let Some(content) = lock(&self.cache)
+        if let Some(content) = self
+            .cache
+            .lock()
             .files
             .get(&name)
             .filter(|_| name.kind != RepositoryFileKind::Snapshot)
@@ -250,13 +253,13 @@ impl RusticBackend {
     }
 
     pub fn set_prefetched(&self, blobs: HashMap<(Id, u32), Bytes>) {
-        *lock(&self.prefetched) = blobs;
+        *self.prefetched.lock() = blobs;
     }
 
     /// Writes a small file that this job will read again.
     pub fn add(&self, name: RepositoryFileName, content: Bytes) -> Result<()> {
         self.put(name, std::slice::from_ref(&content))
-            .map(|()| lock(&self.cache).insert(name, content))
+            .map(|()| self.cache.lock().insert(name, content))
     }
 
     /// Keeps a changed snapshot as a draft, and gives it its id.
@@ -266,7 +269,9 @@ impl RusticBackend {
             self.open()?.save_snapshots(vec![snapshot.clone()]),
         )?;
 
-        let id = lock(&self.drafts)
+        let id = self
+            .drafts
+            .lock()
             .last()
             .expect("rustic has just written it")
             .0
@@ -280,13 +285,13 @@ impl RusticBackend {
 
     /// Sends the last draft to the server.
     pub fn publish(&self) -> Result<()> {
-        let (name, content) = lock(&self.drafts).pop().expect("each pass writes a draft");
+        let (name, content) = self.drafts.lock().pop().expect("each pass writes a draft");
         self.put(name, &[content])
     }
 
     /// Reads a file without checking it. Only snapshots are cached if they are damaged, and these are checked at each use.
     pub fn fetch(&self, name: RepositoryFileName) -> Result<Option<Bytes>> {
-        if let Some(content) = lock(&self.cache).files.get(&name) {
+        if let Some(content) = self.cache.lock().files.get(&name) {
             return Ok(Some(content.clone()));
         }
 
@@ -301,7 +306,7 @@ impl RusticBackend {
             .as_ref()
             .filter(|content| name.kind == RepositoryFileKind::Snapshot || name.fits(content))
         {
-            lock(&self.cache).insert(name, content.clone());
+            self.cache.lock().insert(name, content.clone());
         }
 
         Ok(content)
@@ -327,7 +332,7 @@ impl RusticBackend {
 
     fn noted<T>(&self, result: Result<T>) -> RusticResult<T> {
         result.map_err(|reason| {
-            lock(&self.failure).get_or_insert_with(|| reason.clone());
+            self.failure.lock().get_or_insert_with(|| reason.clone());
             RusticError::new(ErrorKind::Backend, reason.to_string())
         })
     }
@@ -366,7 +371,9 @@ impl ReadBackend for RusticBackend {
         offset: u32,
         length: u32,
     ) -> RusticResult<Bytes> {
-        if let Some(blob) = lock(&self.prefetched)
+        if let Some(blob) = self
+            .prefetched
+            .lock()
             .get(&(*id, offset))
             .filter(|blob| blob.len() == length as usize)
         {
@@ -416,7 +423,7 @@ impl WriteBackend for RusticBackend {
         let name = name(file_type, id);
 
         if name.kind == RepositoryFileKind::Snapshot {
-            lock(&self.drafts).push((name, content.slice().concat().into()));
+            self.drafts.lock().push((name, content.slice().concat().into()));
             return Ok(());
         }
 
@@ -428,7 +435,7 @@ impl WriteBackend for RusticBackend {
         self.noted(self.put(name, content.slice()))?;
 
         if cacheable || name.kind == RepositoryFileKind::Index {
-            lock(&self.cache).insert(name, content.slice().concat().into());
+            self.cache.lock().insert(name, content.slice().concat().into());
         }
 
         Ok(())

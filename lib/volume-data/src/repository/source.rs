@@ -4,9 +4,10 @@ use std::ffi::OsStr;
 use std::io::{self, Read};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use jiff::Timestamp;
+use parking_lot::Mutex;
 use rustic_core::{ReadSource, ReadSourceEntry, RusticResult};
 
 use super::backend::RusticBackend;
@@ -14,7 +15,7 @@ use super::gaps::{EMPTY_DIRECTORY, GapKind, IncompleteFiles};
 use super::{BLOB_BYTES, TOP, nodes};
 use crate::failure::{Result, WorkerError};
 use crate::instant::{ContentState, FileListing, ListedFile};
-use crate::link::{WorkerPipes, lock};
+use crate::link::WorkerPipes;
 use crate::tree::{FileContents, FileEntryKind, SpillLogReader};
 
 /// The source of one run of rustic.
@@ -74,7 +75,7 @@ impl ListingSource {
 
     /// Checks that each file is stored, or reported to the view as missed. Returns those that are stored with gaps.
     pub fn account(&self, stored: u64) -> Result<IncompleteFiles> {
-        let tally = std::mem::take(&mut *lock(&self.0.tally));
+        let tally = std::mem::take(&mut *self.0.tally.lock());
 
         match tally.failure {
             None if tally.is_complete && stored + tally.missed == tally.given => Ok(tally.incomplete),
@@ -106,7 +107,7 @@ impl Iterator for SourceEntries {
         match self.next_entry() {
             Ok(entry) => entry.map(Ok),
             Err(reason) => {
-                lock(&self.run.tally).failure.get_or_insert(reason);
+                self.run.tally.lock().failure.get_or_insert(reason);
                 None
             }
         }
@@ -123,7 +124,7 @@ impl SourceEntries {
         }
 
         let Some(record) = self.records.take()? else {
-            lock(&run.tally).is_complete = true;
+            run.tally.lock().is_complete = true;
             return Ok(None);
         };
 
@@ -136,7 +137,7 @@ impl SourceEntries {
             node.meta.ctime = Some(Timestamp::UNIX_EPOCH);
         }
 
-        lock(&run.tally).given += u64::from(!record.entry.is_directory());
+        run.tally.lock().given += u64::from(!record.entry.is_directory());
 
         let reader = LazyFileReader {
             run,
@@ -170,7 +171,7 @@ impl Read for LazyFileReader {
         self.read_next(buffer)
             .inspect_err(|error| {
                 self.run.view.miss(&self.record, error);
-                lock(&self.run.tally).missed += 1;
+                self.run.tally.lock().missed += 1;
             })
             // rustic would repeat a read that was interrupted.
             .map_err(|_| io::Error::other("the file is left out"))
@@ -231,7 +232,7 @@ impl LazyFileReader {
         };
 
         let components = path_of(&self.record).iter().map(OsStr::to_owned).collect();
-        lock(&self.run.tally).incomplete.insert(components, gaps);
+        self.run.tally.lock().incomplete.insert(components, gaps);
     }
 
     fn advance(&self, bytes: u64) {

@@ -1,10 +1,11 @@
 //! Finds the plans that a change concerns, and computes them. It sends no requests.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError};
+use std::sync::Arc;
 
 use controller_runtime::{Cache, ObjectKey, WorkQueue};
 use netproxy::model::INGRESS_NAMESPACE;
+use parking_lot::Mutex;
 
 use super::claims::HostClaims;
 use super::context::{CachedObject, DependencyIndex, PlanContext, PlanInputKind};
@@ -68,7 +69,10 @@ impl IngressPlanner {
             let changes = changes.clone();
 
             cache.on_change(move |change| {
-                lock(&changes.waiting).push((kind, [change.old.cloned(), change.new.cloned()]));
+                changes
+                    .waiting
+                    .lock()
+                    .push((kind, [change.old.cloned(), change.new.cloned()]));
                 changes.index_unless_locked();
             });
 
@@ -80,7 +84,7 @@ impl IngressPlanner {
 
     /// `filled` has the kinds whose first list has been read. Returns `None` for a key that names no kind with plans.
     pub fn plan(&self, queued: &ObjectKey, filled: &[PlanInputKind]) -> Option<ObjectPlan> {
-        let mut indexes = lock(&self.changes.indexes);
+        let mut indexes = self.changes.indexes.lock();
         self.changes.index(&mut indexes);
         let plan = self.plan_with(&mut indexes, queued, filled);
         drop(indexes);
@@ -169,17 +173,17 @@ impl IngressPlanner {
 impl PlannerChanges {
     /// Each holder of the indexes calls this after it has unlocked them, so no change stays behind.
     fn index_unless_locked(&self) {
-        while !lock(&self.waiting).is_empty() {
-            match self.indexes.try_lock() {
-                Ok(mut indexes) => self.index(&mut indexes),
-                Err(TryLockError::Poisoned(indexes)) => self.index(&mut indexes.into_inner()),
-                Err(TryLockError::WouldBlock) => return,
-            }
+        while !self.waiting.lock().is_empty() {
+            let Some(mut indexes) = self.indexes.try_lock() else {
+                return;
+            };
+
+            self.index(&mut indexes);
         }
     }
 
     fn index(&self, indexes: &mut PlannerIndexes) {
-        let waiting = std::mem::take(&mut *lock(&self.waiting));
+        let waiting = std::mem::take(&mut *self.waiting.lock());
 
         for (kind, versions) in waiting {
             concerned(kind, &versions, indexes)
@@ -187,11 +191,6 @@ impl PlannerChanges {
                 .for_each(|key| self.queue.add(key));
         }
     }
-}
-
-/// A plan that panics has only read the indexes.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// All IngressClasses have one plan, that of their entrance.

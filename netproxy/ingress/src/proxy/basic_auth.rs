@@ -1,11 +1,12 @@
 //! Checks the passwords of the Ingresses of one namespace. A hash is slow on purpose, so it is computed on another thread, and once for a password.
 
 use std::collections::HashSet;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use http::HeaderValue;
+use parking_lot::Mutex;
 use sha2::{Digest as _, Sha256};
 
 use super::effort::WorkBudget;
@@ -59,14 +60,11 @@ impl LoginCache {
     }
 
     fn has(&self, digest: &[u8; 32]) -> bool {
-        self.0
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .contains(digest)
+        self.0.lock().contains(digest)
     }
 
     fn insert(&self, digest: [u8; 32]) {
-        let mut accepted = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut accepted = self.0.lock();
 
         if accepted.len() >= ACCEPTED_MAX {
             accepted.clear();

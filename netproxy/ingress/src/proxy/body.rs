@@ -2,8 +2,8 @@
 
 use std::io;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -11,6 +11,7 @@ use bytes::Bytes;
 use http_body::{Body as _, Frame, SizeHint};
 use hyper::body::Incoming;
 use netproxy::shares::CapacityHold;
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, Sleep};
 use tokio_util::sync::WaitForCancellationFutureOwned;
@@ -224,7 +225,7 @@ impl FrameSource for RequestUpload {
             _ => UploadState::Running,
         };
 
-        *self.progress.0.lock().unwrap_or_else(PoisonError::into_inner) = (state, Instant::now());
+        *self.progress.0.lock() = (state, Instant::now());
 
         let Some(allowed) = allowed else {
             return Poll::Ready(Some(Err(io::ErrorKind::FileTooLarge.into())));
@@ -299,7 +300,7 @@ impl FrameSource for OutboundBody {
 
 impl UploadProgress {
     pub fn get(&self) -> (UploadState, Instant) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.0.lock()
     }
 }
 

@@ -1,12 +1,13 @@
 //! The certificates of clients. A handshake only proves that the client has the key. The rule of each request then verifies the
 //! chain with its own authorities, so the name in the handshake cannot select weaker ones.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use http::HeaderMap;
+use parking_lot::Mutex;
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
@@ -55,7 +56,7 @@ impl PresentedChain {
         (effort, namespace): (&WorkBudget<'_>, &Arc<str>),
         verifier: &Arc<ClientVerifier>,
     ) -> ClientVerification {
-        let latest = || self.latest.lock().unwrap_or_else(PoisonError::into_inner);
+        let latest = || self.latest.lock();
 
         let known = latest()
             .clone()

@@ -1,9 +1,9 @@
 //! The metrics of the proxy, for each Service. Requests that were meant for none have an empty label.
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use values::metrics::{Histogram, MILLISECONDS, MetricsPage};
 
 /// Five minutes, which is more than the interval of scrapes.
@@ -20,7 +20,7 @@ type MetricsByService = HashMap<String, (BTreeMap<u16, u64>, Histogram, u16)>;
 
 impl IngressMetrics {
     fn services(&self) -> MutexGuard<'_, MetricsByService> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     pub fn answered(&self, service: &str, code: u16, took: Duration) {

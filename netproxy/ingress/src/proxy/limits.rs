@@ -2,10 +2,11 @@
 
 use std::collections::HashMap;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use netproxy::shares::network;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::config::RateLimit;
 
@@ -30,7 +31,7 @@ pub struct RequestPermit(ClientLimiter, LimiterKey);
 
 impl ClientLimiter {
     fn clients(&self) -> MutexGuard<'_, LimiterState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Whether a request is within the rates, of which there are two at most. A refused request does not count.

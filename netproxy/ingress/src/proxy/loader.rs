@@ -2,11 +2,12 @@
 //! the namespaces take turns.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use controller_runtime::CacheChange;
 use controller_runtime::fair_queue::FairQueue;
 use netproxy::views::UntypedObject;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 use super::table::RoutingTable;
@@ -75,7 +76,7 @@ impl ConfigLoader {
     }
 
     fn backlog(&self) -> MutexGuard<'_, LoaderBacklog> {
-        self.backlog.lock().unwrap_or_else(PoisonError::into_inner)
+        self.backlog.lock()
     }
 }
 

@@ -2,11 +2,12 @@
 //! sizes, so it is estimated from the bytes that enter and leave them.
 
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use http::HeaderMap;
 use netproxy::shares::{CapacityHold, MemoryCharge};
+use parking_lot::{Mutex, MutexGuard};
 
 use super::observed::StreamObserver;
 
@@ -136,7 +137,7 @@ impl BufferMeter {
     }
 
     fn buffers(&self) -> MutexGuard<'_, Buffers> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     fn change(&self, change: impl FnOnce(&mut Buffers)) {

@@ -3,13 +3,14 @@
 use std::collections::HashMap;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use http::request::Parts;
 use http::{Response, StatusCode};
 use http_body::Body as _;
 use netproxy::shares::{CapacityHold, FairSemaphore};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::net::TcpStream;
 
 use super::backend_stream::BackendStream;
@@ -154,7 +155,7 @@ impl BackendConnectionPool {
     }
 
     fn kept(&self) -> MutexGuard<'_, ConnectionPoolState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     fn take(&self, namespace: &str, key: &PoolKey) -> Option<BackendConnection> {

@@ -2,12 +2,13 @@
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv6Addr, ToSocketAddrs as _};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared};
 use netproxy::shares::FairSemaphore;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::endpoints::BackendAddresses;
 
@@ -48,7 +49,7 @@ impl ExternalResolver {
     }
 
     fn lookups(&self) -> MutexGuard<'_, HostLookups> {
-        self.lookups.lock().unwrap_or_else(PoisonError::into_inner)
+        self.lookups.lock()
     }
 
     pub async fn resolve(

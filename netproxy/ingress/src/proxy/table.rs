@@ -7,10 +7,11 @@ mod sharing;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::Hash;
-use std::sync::{Arc, LazyLock, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak};
+use std::sync::{Arc, LazyLock, Weak};
 use std::time::Duration;
 
 use http::request::Parts;
+use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use rustls::sign::CertifiedKey;
 use values::patterns::MatchBudget;
 
@@ -218,15 +219,15 @@ fn without<T>(entries: &mut Vec<OwnedEntry<T>>, name: &str) -> bool {
 
 impl RoutingTable {
     fn read(&self) -> RwLockReadGuard<'_, AddressTables> {
-        self.tables.read().unwrap_or_else(PoisonError::into_inner)
+        self.tables.read()
     }
 
     fn write(&self) -> RwLockWriteGuard<'_, AddressTables> {
-        self.tables.write().unwrap_or_else(PoisonError::into_inner)
+        self.tables.write()
     }
 
     fn tenant(&self, namespace: &str) -> Arc<Tenant> {
-        let mut tenants = self.tenants.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut tenants = self.tenants.lock();
 
         tenants.get(namespace).and_then(Weak::upgrade).unwrap_or_else(|| {
             if tenants.len() == tenants.capacity() {
@@ -282,10 +283,7 @@ impl RoutingTable {
 
         // No request sees the new hosts before the new rules, which the lock of the tables still hides.
         let [old_holds, new_holds] = holds;
-        self.shared
-            .write()
-            .unwrap_or_else(PoisonError::into_inner)
-            .replace(old_holds, new_holds);
+        self.shared.write().replace(old_holds, new_holds);
 
         for listener in new.listeners {
             let table = tables.entry(listener.address.clone()).or_default();
@@ -383,17 +381,11 @@ impl RoutingTable {
 
     /// Sets the addresses that share their ports with each other.
     pub fn share(&self, addresses: BTreeSet<ListenerAddress>) {
-        self.shared
-            .write()
-            .unwrap_or_else(PoisonError::into_inner)
-            .set_entrances(addresses);
+        self.shared.write().set_entrances(addresses);
     }
 
     pub fn is_shared(&self, address: &ListenerAddress) -> bool {
-        self.shared
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
-            .is_shared(address)
+        self.shared.read().is_shared(address)
     }
 
     /// The entrances for a host, or `None` if this address serves all hosts itself.
@@ -403,7 +395,7 @@ impl RoutingTable {
         host: &str,
         is_challenge: bool,
     ) -> Option<Vec<Candidate>> {
-        let shared = self.shared.read().unwrap_or_else(PoisonError::into_inner);
+        let shared = self.shared.read();
         shared.candidates(address, host, is_challenge)
     }
 

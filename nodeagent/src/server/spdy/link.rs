@@ -9,10 +9,10 @@
 
 use std::io::{self, ErrorKind};
 use std::pin::pin;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use parking_lot::{Mutex, MutexGuard};
 use rustix::net::sockopt;
 use tokio::net::TcpStream;
 use tokio::sync::{Notify, watch};
@@ -283,7 +283,7 @@ impl SpdyConnection {
     }
 
     fn state(&self) -> MutexGuard<'_, SpdyConnectionState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

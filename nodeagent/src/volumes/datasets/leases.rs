@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use parking_lot::{Mutex, MutexGuard};
 
 /// The leased directories, by the ids of their leases.
 static LEASES: Mutex<BTreeMap<String, PathBuf>> = Mutex::new(BTreeMap::new());
@@ -52,7 +53,7 @@ pub(super) fn cover(directory: &Path) -> bool {
 }
 
 fn leases() -> MutexGuard<'static, BTreeMap<String, PathBuf>> {
-    LEASES.lock().unwrap_or_else(PoisonError::into_inner)
+    LEASES.lock()
 }
 
 #[cfg(test)]

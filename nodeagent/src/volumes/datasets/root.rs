@@ -8,11 +8,11 @@ use std::fs::{self, Permissions};
 use std::io::{self, Write as _};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use api_objects::datasets::Dataset;
 use api_objects::directories::{self, USED};
 use json_tree::Value;
+use parking_lot::{Mutex, MutexGuard};
 use values::command_line;
 
 const DELETED: &str = ".deleted.";
@@ -305,7 +305,7 @@ impl VolumeRoot<'_> {
 }
 
 fn renaming() -> MutexGuard<'static, ()> {
-    RENAMING.lock().unwrap_or_else(PoisonError::into_inner)
+    RENAMING.lock()
 }
 
 #[cfg(test)]

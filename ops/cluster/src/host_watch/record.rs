@@ -1,8 +1,8 @@
 //! The present problems of this host. The record belongs to the process, so a restart clears it.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 
 static RECORD: Mutex<BTreeMap<HostProblem, String>> = Mutex::new(BTreeMap::new());
@@ -80,5 +80,5 @@ pub(crate) fn set_problem(problem: HostProblem, details: &[String]) {
 }
 
 fn record() -> MutexGuard<'static, BTreeMap<HostProblem, String>> {
-    RECORD.lock().unwrap_or_else(PoisonError::into_inner)
+    RECORD.lock()
 }

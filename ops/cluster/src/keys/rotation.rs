@@ -11,7 +11,7 @@ mod removal;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use access::seal::{AssociatedData, Keyring, OsRandom};
@@ -24,6 +24,7 @@ use futures::{FutureExt as _, StreamExt as _};
 use json_tree::json;
 use kontiki_backup::keys::{self, BackupKey, CONFIG_MAP as NAME, WRAPPED_ENTRY};
 use kontiki_backup::schedule::BackupRunner;
+use parking_lot::Mutex;
 use raft_store::{Interest, Key, Store, View};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Semaphore, mpsc, oneshot};
@@ -195,7 +196,7 @@ impl ServerKeys {
             return Ok(());
         }
 
-        let _changing = CHANGING.lock().unwrap_or_else(PoisonError::into_inner);
+        let _changing = CHANGING.lock();
         let file = KeyFile::read(&self.dir)?;
 
         let text = if file.keyring.contains(&offer.id) {

@@ -1,8 +1,8 @@
 //! The problems of a container runtime that accepts connections.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 /// What the thread that follows the runtime's files has found. A process has one node.
@@ -28,11 +28,11 @@ pub enum RuntimeTrouble {
 
 /// Replaces what the node reports about the programs and the settings of its runtime. The text has the details.
 pub fn set_runtime_trouble(trouble: Option<(RuntimeTrouble, String)>) {
-    *OF_HOST.lock().unwrap_or_else(PoisonError::into_inner) = trouble;
+    *OF_HOST.lock() = trouble;
 }
 
 pub(super) fn troubles(metrics: &nodeagent::AgentMetrics) -> BTreeMap<RuntimeTrouble, String> {
-    let of_host = OF_HOST.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    let of_host = OF_HOST.lock().clone();
     let of_agent = metrics
         .sandbox_problem()
         .map(|why| (RuntimeTrouble::NoSandbox, why));

@@ -2,9 +2,9 @@
 //! not.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use raft_store::{MemberId, MemberLevel, Store};
 
 /// How often the other servers are asked.
@@ -27,7 +27,7 @@ impl PeerContacts {
     pub async fn ask(&self, store: &Store) -> Vec<LastContact> {
         let answers = store.member_levels().await;
         let now = Instant::now();
-        let mut last = self.times.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.times.lock();
         last.retain(|id, _| answers.iter().any(|answer| answer.member.id == *id));
         let answered = answers.iter().filter(|answer| answer.supported.is_ok());
         last.extend(answered.map(|answer| (answer.member.id, now)));
@@ -40,26 +40,19 @@ impl PeerContacts {
             })
             .collect();
 
-        self.last
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone_from(&answers);
+        self.last.lock().clone_from(&answers);
 
         answers
     }
 
     /// When a server last answered.
     pub fn answered(&self, member: MemberId) -> Option<Instant> {
-        self.times
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .get(&member)
-            .copied()
+        self.times.lock().get(&member).copied()
     }
 
     /// The result of the last [`Self::ask`].
     pub fn last(&self) -> Vec<LastContact> {
-        self.last.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.last.lock().clone()
     }
 
     /// Asks the other servers regularly, if there are any. Never returns.

@@ -3,10 +3,10 @@
 //! The requests have their own connections, so that they neither wait for replication nor disturb it.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use jiff::Timestamp;
+use parking_lot::{Mutex, MutexGuard};
 use raft_store::peers::grpc::GrpcTransport;
 use raft_store::peers::message::{Envelope, SummaryReply, SummaryRequest};
 use raft_store::peers::{PeerReply, PeerRequest, PeerTransport as _, TransportError};
@@ -260,7 +260,7 @@ impl PeerLinks {
     }
 
     fn losses(&self) -> MutexGuard<'_, BTreeMap<String, PacketLoss>> {
-        self.losses.lock().unwrap_or_else(PoisonError::into_inner)
+        self.losses.lock()
     }
 }
 

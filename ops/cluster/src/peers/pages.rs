@@ -6,7 +6,7 @@
 
 use std::net::IpAddr;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use access::UserInfo;
@@ -18,6 +18,7 @@ use futures::future::BoxFuture;
 use http::Method;
 use kontiki_backup::restore::PendingRestore;
 use kontiki_backup::schedule::BackupRunner;
+use parking_lot::Mutex;
 use raft_store::{MemberId, MembershipError, Store};
 use tokio::time::Instant;
 
@@ -241,7 +242,7 @@ impl AdminPages {
     }
 
     fn unknown(&self, peer: Option<IpAddr>) -> PageResponse {
-        let mut logged = self.refusal_logged.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut logged = self.refusal_logged.lock();
 
         if logged.is_none_or(|at| at.elapsed() >= REFUSAL_LOGGED_EVERY) {
             *logged = Some(Instant::now());

@@ -5,13 +5,13 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use apiserver::OwnPageResponse;
 use command::failure::{Failure, FailureCode, FailureContext as _};
 use http::{Method, StatusCode};
 use hyper::body::Bytes;
 use kontiki_backup::restore::{PendingRestore, RestoreError, ServerRestoreRequest, ServerRestoreResponse};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::members::MembersClient;
@@ -117,7 +117,7 @@ impl RestoreEndpoint {
     }
 
     fn running(&self) -> MutexGuard<'_, BTreeMap<String, watch::Receiver<String>>> {
-        let mut running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut running = self.running.lock();
         running.retain(|_, progress| progress.has_changed().is_ok());
         running
     }

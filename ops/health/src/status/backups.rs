@@ -5,7 +5,7 @@
 //! outage is not reported as an overdue backup.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use command::failure::{Failure, FailureCode};
@@ -15,6 +15,7 @@ use kontiki_backup::files::is_url;
 use kontiki_backup::folder::cluster_of;
 use kontiki_backup::request::BackupReport;
 use kontiki_backup::schedule::{BackupRunner, BackupSchedule};
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use values::command_line;
 
 use super::advice::{ServerSelector, span};
@@ -102,12 +103,7 @@ impl BackupLister {
                 break;
             };
 
-            state = self
-                .state
-                .1
-                .wait_timeout(state, left)
-                .unwrap_or_else(PoisonError::into_inner)
-                .0;
+            self.state.1.wait_for(&mut state, left);
         }
 
         // An object store usually takes longer than a status waits. Its archive shows meanwhile that it works.
@@ -227,7 +223,7 @@ impl BackupLister {
     }
 
     fn lock(&self) -> MutexGuard<'_, BackupListerState> {
-        self.state.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.0.lock()
     }
 }
 

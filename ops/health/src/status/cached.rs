@@ -4,9 +4,10 @@
 //! each caller would accumulate threads on a disk that hangs. The previous value is used only for a limited time, so that it
 //! cannot hide a check that hangs.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
@@ -154,7 +155,7 @@ impl<T: Clone + Send + 'static> CachedValue<T> {
     }
 
     fn lock(&self) -> MutexGuard<'_, Computations<T>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

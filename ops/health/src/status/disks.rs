@@ -3,9 +3,10 @@
 use std::io::{self, Write as _};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use raft_store::MountedFileSystem;
 use serde::{Deserialize, Serialize};
 
@@ -61,7 +62,7 @@ impl DiskGauge {
 
             on_thread(move || {
                 let mut disk = measured(usage, &dir)?;
-                let mut trend = trend.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut trend = trend.lock();
 
                 disk.full_in_seconds =
                     trend.extend(disk.device, [disk.free_bytes, disk.free_inodes], Instant::now());

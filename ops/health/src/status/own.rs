@@ -4,7 +4,7 @@
 //! misses its deadline therefore becomes a finding, and the results of the other checks are still reported.
 
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use access::seal::Keyring;
@@ -14,6 +14,7 @@ use json_tree::Value;
 use kontiki_backup::files::is_url;
 use kontiki_backup::request::BackupReport;
 use kontiki_backup::schedule::{BackupRunner, BackupSchedule};
+use parking_lot::Mutex;
 use raft_store::{MemberInfo, Store};
 
 use super::advice::{RESTART, ServerSelector};
@@ -455,11 +456,7 @@ impl ServerChecks {
             found.push(server.finding(name, format!("{server} {state}"), fix));
         }
 
-        let failure = self
-            .notification_failure
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone();
+        let failure = self.notification_failure.lock().clone();
 
         found.extend(failure.map(|(what, fix)| server.finding(FindingName::NotificationsFailing, what, fix)));
         found

@@ -2,7 +2,7 @@
 //! the other servers when they do the same. It evaluates nothing unless one of them asks.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use controller_runtime::panics::retrying;
@@ -10,6 +10,7 @@ use futures::future::{BoxFuture, join_all};
 use futures::{FutureExt as _, StreamExt as _};
 use jiff::{SignedDuration, Timestamp};
 use json_tree::Value;
+use parking_lot::Mutex;
 use raft_store::{FEATURE_LEVEL_MAX, MemberId, Store};
 use tokio::sync::Notify;
 use tokio::time::{Instant, MissedTickBehavior};
@@ -62,10 +63,6 @@ struct ReporterState {
     scrape: Notify,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl HealthReporter {
     /// A reporter for a server. It has `peers` if other servers can join it.
     pub fn new(parts: ServerParts, peers: Option<&ClusterPeers>) -> Self {
@@ -85,7 +82,7 @@ impl HealthReporter {
     pub fn run(&self, client: kube::Client, stop: CancellationToken) -> BoxFuture<'static, ()> {
         let reporter = self.clone();
         let requests = self.store().summaries().requests();
-        *lock(&self.0.client) = Some(client.clone());
+        *self.0.client.lock() = Some(client.clone());
 
         Box::pin(async move {
             let own = &reporter.0.own;
@@ -118,7 +115,7 @@ impl HealthReporter {
 
             stop.run_until_cancelled(all).await;
             own.note_stop();
-            *lock(&reporter.0.client) = None;
+            *reporter.0.client.lock() = None;
         })
     }
 
@@ -143,7 +140,7 @@ impl HealthReporter {
 
     /// Sets or clears what is wrong with the notifications of this server, and the fix.
     pub fn set_notification_failure(&self, failure: Option<(String, String)>) {
-        *lock(&self.0.own.notification_failure) = failure;
+        *self.0.own.notification_failure.lock() = failure;
     }
 
     /// The status for clients with the join token.
@@ -151,7 +148,7 @@ impl HealthReporter {
         let reporter = self.clone();
 
         Arc::new(move || {
-            let client = lock(&reporter.0.client).clone();
+            let client = reporter.0.client.lock().clone();
             let reporter = reporter.clone();
 
             Box::pin(async move {
@@ -197,7 +194,7 @@ impl HealthReporter {
 
     fn evaluated(&self, client: kube::Client, max_age: Duration) -> BoxFuture<'_, Arc<ClusterStatus>> {
         // The reads of that client do not fill the audit log.
-        let client = lock(&self.0.client).clone().unwrap_or(client);
+        let client = self.0.client.lock().clone().unwrap_or(client);
 
         Box::pin(async move {
             let evaluate = move || {
@@ -371,7 +368,7 @@ impl HealthReporter {
     /// must be called regularly.
     fn late_learners(&self) -> Vec<MemberId> {
         let members = self.store().members();
-        let mut since = lock(&self.0.learners);
+        let mut since = self.0.learners.lock();
         let learners = members.iter().filter(|member| !member.is_voter);
 
         *since = learners

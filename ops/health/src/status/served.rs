@@ -33,12 +33,13 @@ mod volumes;
 mod workloads;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared, join_all};
 use netproxy::problems::{self, NetworkProblem};
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 
 use super::advice::ServerSelector;
@@ -266,7 +267,7 @@ impl ObjectInspector {
     }
 
     fn runs(&self) -> MutexGuard<'_, BTreeMap<&'static str, CheckRuns>> {
-        self.runs.lock().unwrap_or_else(PoisonError::into_inner)
+        self.runs.lock()
     }
 }
 

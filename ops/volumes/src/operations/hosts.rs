@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
 
@@ -26,7 +27,7 @@ struct HostProbe {
 impl HostProbes {
     /// Whether a host answers at this address. `None` while a probe is under way, which this call may have started.
     pub(super) fn answers(&self, address: SocketAddr) -> Option<bool> {
-        let mut probes = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut probes = self.0.lock();
         probes.retain(|_, probe| probe.started.elapsed() < VALID_FOR);
 
         let probe = probes.entry(address).or_insert_with(|| {

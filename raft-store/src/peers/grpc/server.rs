@@ -2,7 +2,7 @@
 
 use std::io;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -10,6 +10,7 @@ use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{FutureExt as _, StreamExt as _};
 use listener::{ConnectionTracker, TrackedStream};
+use parking_lot::Mutex;
 use proto::peer as wire;
 use proto::peer::peer_server::{Peer, PeerServer};
 use proto::peer::snapshot_chunk::Part;
@@ -151,7 +152,7 @@ async fn accept(
                 // Sending fails if the server is stopping.
                 Ok(stream) => drop(opened.send(Ok(stream)).await),
                 Err(error) => {
-                    let mut warned = warned.lock().unwrap_or_else(PoisonError::into_inner);
+                    let mut warned = warned.lock();
 
                     if warned.is_none_or(|at| at.elapsed() >= WARNING_PAUSE) {
                         *warned = Some(Instant::now());

@@ -3,12 +3,13 @@
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::ops::RangeInclusive;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
 
 use openraft::rt::{Mpsc, MpscReceiver, MpscSender, MpscWeakSender, SendError, TryRecvError};
+use parking_lot::{Mutex, MutexGuard};
 
-use super::{lock, spend_budget};
+use super::spend_budget;
 
 /// An empty queue keeps the memory for this many messages.
 const KEPT_MAX: usize = 256;
@@ -63,7 +64,7 @@ impl Mpsc for BoundedQueue {
 impl<T> QueueSender<T> {
     /// Returns the message if the queue is full or closed.
     pub(crate) fn try_send(&self, message: T) -> Result<(), T> {
-        let state = lock(&self.0);
+        let state = self.0.lock();
 
         if state.is_full() {
             Err(message)
@@ -94,7 +95,7 @@ impl<T: Send> MpscSender<BoundedQueue, T> for QueueSender<T> {
         let mut message = Some(message);
 
         poll_fn(move |context| {
-            let mut state = lock(&self.0);
+            let mut state = self.0.lock();
 
             if !state.is_full() {
                 return Poll::Ready(push(state, message.take().expect("sent once")).map_err(SendError));
@@ -115,14 +116,14 @@ impl<T: Send> MpscSender<BoundedQueue, T> for QueueSender<T> {
 
 impl<T> Clone for QueueSender<T> {
     fn clone(&self) -> Self {
-        lock(&self.0).senders += 1;
+        self.0.lock().senders += 1;
         Self(self.0.clone())
     }
 }
 
 impl<T> Drop for QueueSender<T> {
     fn drop(&mut self) {
-        let mut state = lock(&self.0);
+        let mut state = self.0.lock();
         state.senders -= 1;
 
         if state.senders == 0 {
@@ -133,7 +134,7 @@ impl<T> Drop for QueueSender<T> {
 
 impl<T: Send> MpscWeakSender<BoundedQueue, T> for WeakQueueSender<T> {
     fn upgrade(&self) -> Option<QueueSender<T>> {
-        let mut state = lock(&self.0);
+        let mut state = self.0.lock();
 
         (state.senders > 0).then(|| {
             state.senders += 1;
@@ -151,12 +152,12 @@ impl<T> Clone for WeakQueueSender<T> {
 impl<T> QueueReceiver<T> {
     /// The number of messages in the queue.
     pub(crate) fn waiting(&self) -> usize {
-        lock(&self.0).messages.len()
+        self.0.lock().messages.len()
     }
 
     /// `None` once the queue is empty and has no sender.
     pub(crate) fn poll_recv(&mut self, context: &mut Context<'_>) -> Poll<Option<T>> {
-        let mut state = lock(&self.0);
+        let mut state = self.0.lock();
 
         if state.messages.is_empty() && state.senders > 0 {
             match &mut state.receiving {
@@ -197,7 +198,7 @@ impl<T: Send> MpscReceiver<T> for QueueReceiver<T> {
     }
 
     fn try_recv(&mut self) -> Result<T, TryRecvError> {
-        let state = lock(&self.0);
+        let state = self.0.lock();
 
         match (state.messages.is_empty(), state.senders) {
             (true, 0) => Err(TryRecvError::Disconnected),
@@ -209,7 +210,7 @@ impl<T: Send> MpscReceiver<T> for QueueReceiver<T> {
 
 impl<T> Drop for QueueReceiver<T> {
     fn drop(&mut self) {
-        let mut state = lock(&self.0);
+        let mut state = self.0.lock();
         state.has_receiver = false;
         let unread = (std::mem::take(&mut state.messages), state.receiving.take());
         wake_senders(state);

@@ -1,13 +1,14 @@
 //! A channel that keeps only its latest value. Lock order: the value, then the state. Tasks are woken outside of both.
 
 use std::future::poll_fn;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
 
 use openraft::rt::watch::SendError;
 use openraft::rt::{RecvError, Watch, WatchReceiver, WatchSender};
+use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard};
 
-use super::{lock, spend_budget};
+use super::spend_budget;
 
 pub(crate) struct LatestChannel;
 
@@ -59,7 +60,7 @@ impl Watch for LatestChannel {
 
 impl<T> LatestShared<T> {
     fn read(&self) -> RwLockReadGuard<'_, T> {
-        self.value.read().unwrap_or_else(PoisonError::into_inner)
+        self.value.read()
     }
 }
 
@@ -76,7 +77,7 @@ fn wake_all(mut state: MutexGuard<'_, LatestState>) {
 
 impl<T: Send + Sync> WatchSender<LatestChannel, T> for LatestSender<T> {
     fn send(&self, mut value: T) -> Result<(), SendError<T>> {
-        if lock(&self.0.state).receivers == 0 {
+        if self.0.state.lock().receivers == 0 {
             return Err(SendError(value));
         }
 
@@ -89,13 +90,13 @@ impl<T: Send + Sync> WatchSender<LatestChannel, T> for LatestSender<T> {
     }
 
     fn send_if_modified<F: FnOnce(&mut T) -> bool>(&self, modify: F) -> bool {
-        let mut value = self.0.value.write().unwrap_or_else(PoisonError::into_inner);
+        let mut value = self.0.value.write();
 
         if !modify(&mut value) {
             return false;
         }
 
-        let mut state = lock(&self.0.state);
+        let mut state = self.0.state.lock();
         state.version += 1;
         drop(value);
         wake_all(state);
@@ -113,14 +114,14 @@ impl<T: Send + Sync> WatchSender<LatestChannel, T> for LatestSender<T> {
 
 impl<T> Clone for LatestSender<T> {
     fn clone(&self) -> Self {
-        lock(&self.0.state).senders += 1;
+        self.0.state.lock().senders += 1;
         Self(self.0.clone())
     }
 }
 
 impl<T> Drop for LatestSender<T> {
     fn drop(&mut self) {
-        let mut state = lock(&self.0.state);
+        let mut state = self.0.state.lock();
         state.senders -= 1;
 
         if state.senders == 0 {
@@ -132,7 +133,7 @@ impl<T> Drop for LatestSender<T> {
 impl<T> LatestReceiver<T> {
     /// `None` has seen the present value.
     fn new(shared: &Arc<LatestShared<T>>, seen: Option<u64>) -> Self {
-        let mut state = lock(&shared.state);
+        let mut state = shared.state.lock();
         state.receivers += 1;
         state.numbered += 1;
 
@@ -144,7 +145,7 @@ impl<T> LatestReceiver<T> {
     }
 
     fn poll_changed(&mut self, context: &mut Context<'_>) -> Poll<Result<(), RecvError>> {
-        let mut state = lock(&self.shared.state);
+        let mut state = self.shared.state.lock();
 
         if state.version == self.seen && state.senders > 0 {
             match state
@@ -176,7 +177,7 @@ impl<T: Send + Sync> WatchReceiver<LatestChannel, T> for LatestReceiver<T> {
 
     fn borrow_and_update(&mut self) -> RwLockReadGuard<'_, T> {
         let value = self.shared.read();
-        self.seen = lock(&self.shared.state).version;
+        self.seen = self.shared.state.lock().version;
         value
     }
 }
@@ -189,7 +190,7 @@ impl<T> Clone for LatestReceiver<T> {
 
 impl<T> Drop for LatestReceiver<T> {
     fn drop(&mut self) {
-        let mut state = lock(&self.shared.state);
+        let mut state = self.shared.state.lock();
         state.receivers -= 1;
         state.waiting.retain(|(number, _)| *number != self.number);
     }

@@ -9,9 +9,11 @@ use jiff::Timestamp;
 use schema::Tree;
 use sha2::{Digest as _, Sha256};
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
+
+use parking_lot::Mutex;
 
 /// How long fetched groups are used: the time for which upstream caches the user of a token.
 const KEPT: Duration = Duration::from_secs(10);
@@ -40,7 +42,7 @@ impl DistributedClaims {
     }
 
     fn kept(&self, key: &[u8; 32]) -> Option<Tree> {
-        let answers = self.answers.lock().unwrap_or_else(PoisonError::into_inner);
+        let answers = self.answers.lock();
 
         answers
             .get(key)
@@ -49,7 +51,7 @@ impl DistributedClaims {
     }
 
     fn keep(&self, key: [u8; 32], value: Tree) {
-        let mut answers = self.answers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut answers = self.answers.lock();
         answers.retain(|_, (at, _)| at.elapsed() < KEPT);
 
         if answers.len() < ANSWERS_MAX {
@@ -134,12 +136,7 @@ impl OidcIssuer {
     }
 
     async fn keys_of(&self, issuer: String) -> Result<Arc<IssuerKeyCache>, String> {
-        let issuers = || {
-            self.distributed
-                .issuers
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-        };
+        let issuers = || self.distributed.issuers.lock();
 
         let known = issuers().get(&issuer).cloned();
 

@@ -8,7 +8,9 @@ use mvcc::{Entry, Key, Revision};
 use schema::Tree;
 use schema::selectors::labels::ParsedLabelSelector;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
+
+use parking_lot::{Mutex, MutexGuard};
 
 /// Number of converted objects that a policy keeps. Policies have few parameters, or one for each namespace.
 const CONVERSIONS_MAX: usize = 1024;
@@ -149,7 +151,7 @@ impl ParamKind {
     }
 
     fn conversions(&self) -> MutexGuard<'_, BTreeMap<Key, ParamConversion>> {
-        self.conversions.lock().unwrap_or_else(PoisonError::into_inner)
+        self.conversions.lock()
     }
 }
 

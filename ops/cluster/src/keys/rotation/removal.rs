@@ -271,7 +271,7 @@ impl ServerKeys {
             merge(&mut needs, ids.iter().map(|id| (id.clone(), vec![need.clone()])));
         }
 
-        let _changing = CHANGING.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let _changing = CHANGING.lock();
 
         // The objects first: one that is replaced meanwhile is in the history afterwards.
         merge(&mut needs, in_objects(&self.store.view()));

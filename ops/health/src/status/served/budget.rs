@@ -4,11 +4,12 @@
 //! that namespace is reported as partly checked. So no tenant makes a status slow, or hides the findings of another.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use access::seal::Keyring;
 use json_tree::Value;
+use parking_lot::Mutex;
 use raft_store::StoredObject;
 use serde::de::DeserializeOwned;
 
@@ -89,7 +90,7 @@ impl ObjectReader {
 
     /// Counts work on the objects of a resource as if it decoded so many bytes. Returns whether the caller may do it.
     pub(super) fn spend_on(&self, resource: &str, namespace: &str, bytes: usize) -> bool {
-        let mut all = lock(&self.spent);
+        let mut all = self.spent.lock();
         let spent = all.entry(namespace.to_owned()).or_default();
         *spent = spent.saturating_add(cost(bytes));
         let fits = *spent <= NAMESPACE_BYTES_MAX;
@@ -106,7 +107,7 @@ impl ObjectReader {
 
     /// Records that objects were not read.
     pub(super) fn leave_out(&self, resource: &str, namespace: &str) {
-        let mut unread = lock(&self.shared.unread);
+        let mut unread = self.shared.unread.lock();
         unread
             .0
             .entry(namespace.to_owned())
@@ -116,7 +117,9 @@ impl ObjectReader {
 
     /// Whether a reader of this status has left out such objects.
     pub(super) fn has_left_out(&self, resource: &str, namespace: &str) -> bool {
-        lock(&self.shared.unread)
+        self.shared
+            .unread
+            .lock()
             .0
             .get(namespace)
             .is_some_and(|resources| resources.contains(resource))
@@ -124,7 +127,7 @@ impl ObjectReader {
 
     /// What the readers of this status have left out so far.
     pub(super) fn unread(&self) -> UnreadObjects {
-        lock(&self.shared.unread).clone()
+        self.shared.unread.lock().clone()
     }
 
     /// What the readers of this status have spent so far.
@@ -176,8 +179,4 @@ impl UnreadObjects {
 /// What an object of this size counts.
 pub(super) fn cost(bytes: usize) -> usize {
     bytes.max(OBJECT_BYTES_MIN)
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -3,8 +3,8 @@
 use std::any::Any;
 use std::collections::{BTreeMap, HashMap};
 use std::hash::{BuildHasher as _, RandomState};
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use raft_store::Entry;
 
 /// Identifies a version of an object.
@@ -25,18 +25,14 @@ impl VersionMemory {
     }
 
     pub(super) fn take<T: 'static>(&self, purpose: &str) -> HashMap<VersionId, T> {
-        let kept = self
-            .results
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .remove(purpose);
+        let kept = self.results.lock().remove(purpose);
         kept.and_then(|results| results.downcast().ok())
             .map(|results| *results)
             .unwrap_or_default()
     }
 
     pub(super) fn put<T: Send + 'static>(&self, purpose: String, results: HashMap<VersionId, T>) {
-        let mut all = self.results.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.results.lock();
         all.insert(purpose, Box::new(results));
     }
 }

@@ -2,13 +2,13 @@
 //! nodes; in a larger cluster, each continues where the last one has ended.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use http_body_util::{BodyExt as _, Limited};
 use json_tree::Value;
 use netproxy::views::{NODES, UntypedObject, text};
+use parking_lot::{Mutex, MutexGuard};
 
 use super::outcome::{CheckOutput, FindingObject, GRACE, quoted};
 use super::sources::{CheckError, CheckSources, has_lasted, is_ready, is_simulated};
@@ -91,7 +91,7 @@ pub(super) async fn check(sources: &CheckSources, probes: &AgentProbes) -> Resul
 
 impl AgentProbes {
     fn results(&self) -> MutexGuard<'_, AgentProbeResults> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 
