@@ -8,8 +8,8 @@
 use std::sync::Arc;
 
 use controller_runtime::{
-    Action, Cache, Client, LabelSelector, ObjectKey, ObjectMetadata, ObjectView, Reconcile, WatchSource,
-    WorkQueue,
+    Action, Cache, Client, LabelSelector, ObjectKey, ObjectMetadata, ObjectPath, ObjectView, Reconcile,
+    WatchSource, WorkQueue,
 };
 use json_tree::{Value, json};
 use serde::Deserialize;
@@ -131,7 +131,7 @@ impl Reconcile for RoleAggregationController {
             // A failure for one role does not prevent the update of the others.
             if let Err(error) = self
                 .client
-                .apply(&resources::CLUSTER_ROLES, ("", &name), NAME, &role)
+                .apply(&resources::CLUSTER_ROLES, ObjectPath::cluster(&name), NAME, &role)
                 .await
             {
                 outcome = Err(error);

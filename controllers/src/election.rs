@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use controller_runtime::{Client, failure};
+use controller_runtime::{Client, ObjectPath, failure};
 use json_tree::{Value, json};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
@@ -94,7 +94,7 @@ impl LeaderElector {
                 found["spec"]["holderIdentity"] = json!("");
 
                 self.client
-                    .update(&LEASES, (NAMESPACE, self.name, ""), &found)
+                    .update(&LEASES, ObjectPath::namespaced(NAMESPACE, self.name), &found)
                     .await?;
             }
 
@@ -126,12 +126,20 @@ impl LeaderElector {
                 }
 
                 self.client
-                    .update(&LEASES, (NAMESPACE, self.name, ""), &held(found))
+                    .update(
+                        &LEASES,
+                        ObjectPath::namespaced(NAMESPACE, self.name),
+                        &held(found),
+                    )
                     .await?;
             }
             Err(error) if failure::is_not_found(&error) => {
                 self.client
-                    .create(&LEASES, (NAMESPACE, "", ""), &held(lease::new(self.name)))
+                    .create(
+                        &LEASES,
+                        ObjectPath::collection_in(NAMESPACE),
+                        &held(lease::new(self.name)),
+                    )
                     .await?;
             }
             Err(error) => return Err(error),

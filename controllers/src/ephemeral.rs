@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use controller_runtime::{
-    Action, Cache, Client, EventRecorder, EventType, ObjectKey, ObjectMetadata, ObjectReference,
+    Action, Cache, Client, EventRecorder, EventType, ObjectKey, ObjectMetadata, ObjectPath, ObjectReference,
     OwnerReference, Reconcile, WorkQueue, failure,
 };
 use json_tree::{Value, json};
@@ -136,7 +136,7 @@ impl EphemeralVolumeController {
             match claim(&tree, pod, volume) {
                 Some(claim) => self
                     .client
-                    .create(&resources::CLAIMS, (namespace, "", ""), &claim)
+                    .create(&resources::CLAIMS, ObjectPath::collection_in(namespace), &claim)
                     .await
                     .map(drop),
                 None => Ok(()),

@@ -6,8 +6,8 @@
 use std::sync::Arc;
 
 use controller_runtime::{
-    Cache, Client, DeleteOptions, Expectations, LabelSelector, ObjectKey, ObjectMetadata, ObjectView,
-    OwnerReference, PatchKind, ResourceType, WorkQueue, failure,
+    Cache, Client, DeleteOptions, Expectations, LabelSelector, ObjectKey, ObjectMetadata, ObjectPath,
+    ObjectView, OwnerReference, PatchKind, ResourceType, WorkQueue, failure,
 };
 use jiff::Timestamp;
 use json_tree::{Value, json};
@@ -233,7 +233,7 @@ impl ControllerHistory {
             RevisionAction::Nothing => {}
             RevisionAction::Renumber(at, number) => {
                 let old = revisions.all.remove(at);
-                let path = (metadata.namespace.as_str(), old.metadata.name.as_str(), "");
+                let path = ObjectPath::namespaced(&metadata.namespace, &old.metadata.name);
                 let patch = json!({ "metadata": { "uid": old.metadata.uid }, "revision": number });
                 let kind = &resources::CONTROLLER_REVISIONS;
 
@@ -374,7 +374,7 @@ impl ControllerHistory {
 
             let error = match self
                 .client
-                .create(kind, (&owner.namespace, "", ""), &revision)
+                .create(kind, ObjectPath::collection_in(&owner.namespace), &revision)
                 .await
             {
                 Ok(created) => {

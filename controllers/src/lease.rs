@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use controller_runtime::{Client, LeasePace, failure};
+use controller_runtime::{Client, LeasePace, ObjectPath, failure};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use jiff::Timestamp;
@@ -119,14 +119,18 @@ async fn renew(
             let lease = renewed(lease);
 
             client
-                .update_whole(&resources::LEASES, (NAMESPACE, name, ""), &lease)
+                .update_whole(
+                    &resources::LEASES,
+                    ObjectPath::namespaced(NAMESPACE, name),
+                    &lease,
+                )
                 .await
         }
         Err(error) if failure::is_not_found(&error) => {
             let lease = renewed(new(name));
 
             client
-                .create_whole(&resources::LEASES, (NAMESPACE, "", ""), &lease)
+                .create_whole(&resources::LEASES, ObjectPath::collection_in(NAMESPACE), &lease)
                 .await
         }
         Err(error) => Err(error),

@@ -10,8 +10,8 @@ use api_objects::tree::{list_at, str_at};
 use controller_runtime::client::PartialObject;
 use controller_runtime::resource::push_segment;
 use controller_runtime::{
-    Cache, CacheChange, Client, LabelSelector, ObjectKey, ObjectMetadata, ObjectView, OwnerReference,
-    PatchKind, ResourceType, failure,
+    Cache, CacheChange, Client, LabelSelector, ObjectKey, ObjectMetadata, ObjectPath, ObjectView,
+    OwnerReference, PatchKind, ResourceType, failure,
 };
 use json_tree::{Value, json};
 
@@ -246,7 +246,7 @@ pub(crate) async fn write_status(
 ) -> Result<Option<u64>, kube::Error> {
     wanted["status"] = status;
     let text = |name: &str| wanted["metadata"][name].as_str().unwrap_or_default();
-    let path = (text("namespace"), text("name"), "status");
+    let path = ObjectPath::namespaced(text("namespace"), text("name")).status();
     let mut answer = client.update(resource, path, &wanted).await;
 
     if answer.as_ref().is_err_and(failure::is_conflict) {
@@ -396,7 +396,7 @@ impl ObjectClaimer<'_> {
             patch["metadata"]["finalizers"] = json!([finalizer]);
         }
 
-        let path = (object.namespace.as_str(), object.name.as_str(), "");
+        let path = ObjectPath::namespaced(&object.namespace, &object.name);
 
         match self
             .client
@@ -413,7 +413,7 @@ impl ObjectClaimer<'_> {
     pub(crate) async fn release(&self, object: &ObjectMetadata) -> Result<(), kube::Error> {
         let reference = json!({ "$patch": "delete", "uid": self.controller.uid });
         let patch = json!({ "metadata": { "ownerReferences": [reference], "uid": object.uid } });
-        let path = (object.namespace.as_str(), object.name.as_str(), "");
+        let path = ObjectPath::namespaced(&object.namespace, &object.name);
 
         match self
             .client

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use controller_runtime::{
     Cache, Client, DeleteOptions, EventRecorder, EventType, Expectations, ObjectKey, ObjectMetadata,
-    ObjectReference, ResourceType, failure,
+    ObjectPath, ObjectReference, ResourceType, failure,
 };
 use futures::future::{BoxFuture, FutureExt as _, TryFutureExt as _, join_all};
 use jiff::Timestamp;
@@ -180,7 +180,7 @@ impl PodControl {
     pub(crate) async fn try_create(&self, owner: &ObjectMetadata, pod: &Value) -> Result<bool, kube::Error> {
         match self
             .client
-            .create(&resources::PODS, (&owner.namespace, "", ""), pod)
+            .create(&resources::PODS, ObjectPath::collection_in(&owner.namespace), pod)
             .await
         {
             Ok(created) => {

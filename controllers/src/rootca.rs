@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use controller_runtime::{
-    Action, Cache, Client, ObjectKey, ObjectView as _, Reconcile, WatchSource, WorkQueue, failure,
+    Action, Cache, Client, ObjectKey, ObjectPath, ObjectView as _, Reconcile, WatchSource, WorkQueue, failure,
 };
 use json_tree::{Value, json};
 
@@ -118,8 +118,16 @@ impl Reconcile for RootCaPublisher {
 
         let answer = match plan(&namespace, published.as_deref(), &self.pem) {
             RootCaAction::Nothing => return Ok(Action::AwaitChange),
-            RootCaAction::Create(tree) => self.client.create(maps, (&key.name, "", ""), &tree).await,
-            RootCaAction::Update(tree) => self.client.update(maps, (&key.name, NAME, ""), &tree).await,
+            RootCaAction::Create(tree) => {
+                self.client
+                    .create(maps, ObjectPath::collection_in(&key.name), &tree)
+                    .await
+            }
+            RootCaAction::Update(tree) => {
+                self.client
+                    .update(maps, ObjectPath::namespaced(&key.name, NAME), &tree)
+                    .await
+            }
         };
 
         match answer {

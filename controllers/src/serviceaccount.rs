@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use controller_runtime::{
-    Action, Cache, Client, ObjectKey, ObjectView as _, Reconcile, WatchSource, WorkQueue, failure,
+    Action, Cache, Client, ObjectKey, ObjectPath, ObjectView as _, Reconcile, WatchSource, WorkQueue, failure,
 };
 use json_tree::json;
 
@@ -77,7 +77,11 @@ impl Reconcile for ServiceAccountController {
 
         match self
             .client
-            .create(&resources::SERVICE_ACCOUNTS, (&key.name, "", ""), &account)
+            .create(
+                &resources::SERVICE_ACCOUNTS,
+                ObjectPath::collection_in(&key.name),
+                &account,
+            )
             .await
         {
             Err(error) if !failure::is_overtaken(&error) => Err(error),

@@ -28,7 +28,7 @@ use std::io;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use controller_runtime::{PatchKind, ResourceType, TypedWatcher, WatchSource, WatcherEvent};
+use controller_runtime::{ObjectPath, PatchKind, ResourceType, TypedWatcher, WatchSource, WatcherEvent};
 use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::{Endpoints, Node};
 use tokio::time::Instant;
@@ -50,9 +50,6 @@ const RETRY: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(60);
 /// Interval between two checks for routes and devices that another program has removed.
 const CHECK: Duration = Duration::from_secs(10);
-
-const NO_NAMESPACE: &str = "";
-const NO_SUBRESOURCE: &str = "";
 
 /// What the routes of a host depend on, apart from the Node objects.
 #[derive(Clone)]
@@ -595,7 +592,7 @@ impl PodRoutes {
         let patch = json_tree::json!({ "metadata": { "annotations": wanted } });
         let client = controller_runtime::Client::new(own.client.clone());
 
-        let path = (NO_NAMESPACE, own.name.as_str(), NO_SUBRESOURCE);
+        let path = ObjectPath::cluster(&own.name);
 
         if let Err(error) = client
             .patch(&ResourceType::of::<Node>(), path, PatchKind::Merge, &patch)

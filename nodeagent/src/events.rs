@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use ::controller_runtime::{Client, PatchKind, ResourceType, fair_queue};
+use controller_runtime::ObjectPath;
 use jiff::Timestamp;
 use json_tree::json;
 use k8s_openapi::api::core::v1::{Event, Node, ObjectReference, Pod};
@@ -250,10 +251,10 @@ async fn write(client: Client, node_name: String, records: &mut fair_queue::Fair
 
 async fn repeat(client: &Client, written: &RecordedEvent, at: Timestamp) -> Result<(), kube::Error> {
     let patch = json!({ "count": written.count, "lastTimestamp": Time(at) });
-    let place = (written.namespace.as_str(), written.name.as_str(), "");
+    let path = ObjectPath::namespaced(&written.namespace, &written.name);
 
     client
-        .patch(&ResourceType::of::<Event>(), place, PatchKind::Strategic, &patch)
+        .patch(&ResourceType::of::<Event>(), path, PatchKind::Strategic, &patch)
         .await
         .map(drop)
 }
@@ -288,7 +289,11 @@ async fn create(client: &Client, node_name: &str, record: QueuedEvent) -> Result
     }
 
     client
-        .create(&ResourceType::of::<Event>(), (&namespace, "", ""), &event)
+        .create(
+            &ResourceType::of::<Event>(),
+            ObjectPath::collection_in(&namespace),
+            &event,
+        )
         .await?;
 
     Ok(RecordedEvent {

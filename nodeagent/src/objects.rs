@@ -14,6 +14,7 @@ use std::sync::Arc;
 
 use ::controller_runtime::failure::is_not_found;
 use ::controller_runtime::{Cache, Client, ObjectKey, ResourceType, TypedObject, WatchSource};
+use controller_runtime::ObjectPath;
 use jiff::{SignedDuration, Timestamp};
 use json_tree::{Value, json};
 use k8s_openapi::api::core::v1::{ConfigMap, Secret, Service, ServiceAccount};
@@ -259,12 +260,12 @@ impl PodObjectCache {
             },
         });
 
-        let place = (key.namespace.as_str(), key.service_account.as_str(), "token");
+        let path = ObjectPath::namespaced(&key.namespace, &key.service_account).subresource("token");
 
         let answer = within(
             LONG,
             self.client
-                .create_whole(&ResourceType::of::<ServiceAccount>(), place, &request),
+                .create_whole(&ResourceType::of::<ServiceAccount>(), path, &request),
         )
         .await?;
 

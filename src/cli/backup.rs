@@ -13,7 +13,7 @@ use clap::{Args, Subcommand};
 use command::failure::{Failure, FailureCode, FailureContext};
 use command::process::run;
 use command::progress::ProgressReporter;
-use controller_runtime::{DeleteOptions, ResourceType};
+use controller_runtime::{DeleteOptions, ObjectPath, ResourceType};
 use jiff::{SignedDuration, Span, SpanRelativeTo, Timestamp};
 use json_tree::{Value, json};
 use kontiki_backup::boot::boot;
@@ -296,7 +296,12 @@ async fn schedule(connection: &ConnectionFlags, schedule: &BackupSchedule) -> Co
         json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": CONFIG_MAP}, "data": schedule});
 
     client
-        .apply(&CONFIG_MAPS, ("kube-system", CONFIG_MAP), "kontiki", &object)
+        .apply(
+            &CONFIG_MAPS,
+            ObjectPath::namespaced("kube-system", CONFIG_MAP),
+            "kontiki",
+            &object,
+        )
         .await
         .step("cannot store the schedule")?;
 

@@ -16,7 +16,7 @@ use command::failure::{Failure, FailureCode, FailureContext};
 use command::output::answer;
 use command::private_file::write_private;
 use command::process::run;
-use controller_runtime::{Client, ResourceType, failure};
+use controller_runtime::{Client, ObjectPath, ResourceType, failure};
 use json_tree::{Value, json};
 use kontiki_cluster::kubeconfig::COMMAND;
 use values::command_line;
@@ -212,7 +212,7 @@ impl KubeconfigCreateArgs {
         let failed = |error| refused(WHAT, &error);
 
         let name = client
-            .create(&requests, ("", "", ""), &request)
+            .create(&requests, ObjectPath::COLLECTION, &request)
             .await
             .map_err(failed)?
             .metadata
@@ -224,7 +224,11 @@ impl KubeconfigCreateArgs {
             json!([{"type": "Approved", "status": "True", "reason": "KubeconfigCreate"}]);
 
         client
-            .update(&requests, ("", &name, "approval"), &request)
+            .update(
+                &requests,
+                ObjectPath::cluster(&name).subresource("approval"),
+                &request,
+            )
             .await
             .map_err(failed)?;
 
@@ -280,7 +284,12 @@ impl KubeconfigCreateArgs {
 
         for namespace in namespaces {
             let applied = client
-                .apply(&resource, (namespace, &name), "kontiki", &binding)
+                .apply(
+                    &resource,
+                    ObjectPath::namespaced(namespace, &name),
+                    "kontiki",
+                    &binding,
+                )
                 .await;
 
             applied

@@ -5,7 +5,9 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use controller_runtime::failure::{is_already_exists, is_not_found};
-use controller_runtime::{Cache, Client, PatchKind, ResourceType, TypedWatcher, WatchSource, WatcherEvent};
+use controller_runtime::{
+    Cache, Client, ObjectPath, PatchKind, ResourceType, TypedWatcher, WatchSource, WatcherEvent,
+};
 use json_tree::{Value, json};
 use k8s::k8s_openapi::Metadata;
 use k8s::k8s_openapi::api::core::v1::{Node, PersistentVolumeClaim};
@@ -97,7 +99,7 @@ pub(super) async fn label_node(client: Client, name: String) {
             let mut pause = RETRY_MIN;
 
             while let Err(error) = client
-                .patch(&resource, ("", &name, ""), PatchKind::Merge, &patch)
+                .patch(&resource, ObjectPath::cluster(&name), PatchKind::Merge, &patch)
                 .await
                 && !is_not_found(&error)
             {
@@ -293,7 +295,11 @@ async fn create(client: &Client, resource: &ResourceType, object: &Value) -> Opt
     loop {
         let created = match client.get(resource, namespace, name).await {
             Ok(found) => return Some(found),
-            Err(error) if is_not_found(&error) => client.create(resource, (namespace, "", ""), object).await,
+            Err(error) if is_not_found(&error) => {
+                client
+                    .create(resource, ObjectPath::collection_in(namespace), object)
+                    .await
+            }
             Err(error) => Err(error),
         };
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use command::failure::{Failure, FailureCode};
 use controller_runtime::panics::restarting;
-use controller_runtime::{Client, ResourceType, WatchSource};
+use controller_runtime::{Client, ObjectPath, ResourceType, WatchSource};
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, join_all};
 use json_tree::{Value, json};
@@ -24,7 +24,6 @@ const PODS_ROLE: &str = "kontiki:network-policy";
 const NODES: (&str, &str) = ("Group", access::groups::NODES);
 const PROXY: (&str, &str) = ("User", access::users::PROXY);
 const CORE_GROUP: &str = "";
-const NO_NAMESPACE: &str = "";
 const FIELD_MANAGER: &str = "kontiki";
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
@@ -128,7 +127,12 @@ async fn let_nodes_read_pods(client: Client) {
     let nodes_binding = binding(&name, PODS_ROLE, &[NODES]);
 
     while let Err(error) = client
-        .apply(&resource, (NO_NAMESPACE, &name), FIELD_MANAGER, &nodes_binding)
+        .apply(
+            &resource,
+            ObjectPath::cluster(&name),
+            FIELD_MANAGER,
+            &nodes_binding,
+        )
         .await
     {
         tracing::warn!(error = %controller_runtime::failure::message(&error), "cannot let nodes read pods for NetworkPolicies, retrying");

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use controller_runtime::failure::is_already_exists;
-use controller_runtime::{Client, ResourceType, TypedWatcher, WatchSource, WatcherEvent};
+use controller_runtime::{Client, ObjectPath, ResourceType, TypedWatcher, WatchSource, WatcherEvent};
 use json_tree::json;
 use k8s::k8s_openapi::api::core::v1::Node;
 use nodeagent::runtime::report::{
@@ -75,7 +75,7 @@ async fn create_class(client: Client, handler: String) {
     let mut pause = Duration::from_secs(1);
 
     loop {
-        match client.create(&CLASSES, ("", "", ""), &class).await {
+        match client.create(&CLASSES, ObjectPath::COLLECTION, &class).await {
             Err(error) if !is_already_exists(&error) => {
                 tracing::warn!(error = %controller_runtime::failure::message(&error), handler, "failed to create a RuntimeClass, retrying");
             }

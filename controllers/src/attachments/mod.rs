@@ -13,8 +13,8 @@ use std::sync::Arc;
 
 use api_objects::tree::str_at;
 use controller_runtime::{
-    Action, Cache, Client, DeleteOptions, EventRecorder, EventType, Expectations, ObjectKey, ObjectReference,
-    PatchKind, Reconcile, WatchSource, WorkQueue,
+    Action, Cache, Client, DeleteOptions, EventRecorder, EventType, Expectations, ObjectKey, ObjectPath,
+    ObjectReference, PatchKind, Reconcile, WatchSource, WorkQueue,
 };
 use json_tree::{Value, json};
 use parking_lot::Mutex;
@@ -572,7 +572,12 @@ impl AttachDetachController {
                 let patch = json!({ "metadata": { "resourceVersion": node.metadata.resource_version }, "status": { "volumesAttached": listed } });
 
                 self.client
-                    .patch(&NODES, ("", place.name, "status"), PatchKind::Merge, &patch)
+                    .patch(
+                        &NODES,
+                        ObjectPath::cluster(place.name).status(),
+                        PatchKind::Merge,
+                        &patch,
+                    )
                     .await?;
 
                 if step == AttachmentAction::List {
@@ -620,7 +625,7 @@ impl AttachDetachController {
 
         let created = self
             .client
-            .create(&ATTACHMENTS, ("", "", ""), &attachment)
+            .create(&ATTACHMENTS, ObjectPath::COLLECTION, &attachment)
             .await?;
 
         for name in names {

@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use api_objects::tree::str_at;
 use controller_runtime::{
-    Action, Cache, Client, EventRecorder, EventType, Expectations, ObjectKey, ObjectReference,
+    Action, Cache, Client, EventRecorder, EventType, Expectations, ObjectKey, ObjectPath, ObjectReference,
     ObjectView as _, Reconcile, ResourceType, WatchSource, WorkQueue, failure,
 };
 use json_tree::{Value, json};
@@ -280,11 +280,8 @@ impl AutoscalerController {
         };
 
         let key = scaler.metadata.key();
-        let place = (key.namespace.as_str(), key.name.as_str(), "status");
-        let written = self
-            .client
-            .update(&resources::AUTOSCALERS, place, &object)
-            .await?;
+        let path = key.path().status();
+        let written = self.client.update(&resources::AUTOSCALERS, path, &object).await?;
 
         self.status_written.wrote(
             &key,
@@ -310,7 +307,7 @@ impl AutoscalerController {
 
         let scale = self
             .client
-            .get_path(&resource.path(namespace, &target.name, "scale"))
+            .get_path(&resource.path(ObjectPath::namespaced(namespace, &target.name).subresource("scale")))
             .await;
 
         Ok((resource, scale.map_err(|error| failure::message(&error))?))
@@ -360,13 +357,19 @@ impl AutoscalerController {
 
             match self
                 .client
-                .update(resource, (namespace, name, "scale"), &scale)
+                .update(
+                    resource,
+                    ObjectPath::namespaced(namespace, name).subresource("scale"),
+                    &scale,
+                )
                 .await
             {
                 Err(error) if failure::is_conflict(&error) && attempt < WRITES_MAX => {
                     scale = self
                         .client
-                        .get_path(&resource.path(namespace, name, "scale"))
+                        .get_path(
+                            &resource.path(ObjectPath::namespaced(namespace, name).subresource("scale")),
+                        )
                         .await?;
                 }
                 written => return written.map(drop),

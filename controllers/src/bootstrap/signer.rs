@@ -7,7 +7,7 @@ use std::sync::Arc;
 use aws_lc_rs::hmac;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use controller_runtime::{Action, Cache, Client, ObjectKey, Reconcile, WorkQueue, failure};
+use controller_runtime::{Action, Cache, Client, ObjectKey, ObjectPath, Reconcile, WorkQueue, failure};
 use jiff::Timestamp;
 use json_tree::json;
 
@@ -74,7 +74,11 @@ impl Reconcile for BootstrapSigner {
 
         match self
             .client
-            .update(&resources::CONFIG_MAPS, (PUBLIC, NAME, ""), &tree)
+            .update(
+                &resources::CONFIG_MAPS,
+                ObjectPath::namespaced(PUBLIC, NAME),
+                &tree,
+            )
             .await
         {
             Err(error) if !failure::is_overtaken(&error) => Err(error),

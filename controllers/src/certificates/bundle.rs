@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use api_objects::tree::str_at;
-use controller_runtime::{Action, Cache, Client, DeleteOptions, ObjectKey, Reconcile, WorkQueue};
+use controller_runtime::{Action, Cache, Client, DeleteOptions, ObjectKey, ObjectPath, Reconcile, WorkQueue};
 use json_tree::{Value, json};
 use sha2::{Digest as _, Sha256};
 
@@ -80,12 +80,14 @@ impl Reconcile for TrustBundlePublisher {
                 let object = json!({ "metadata": known.tree["metadata"], "spec": spec });
 
                 self.client
-                    .update(&TRUST_BUNDLES, ("", &key.name, ""), &object)
+                    .update(&TRUST_BUNDLES, ObjectPath::cluster(&key.name), &object)
                     .await?;
             }
             None => {
                 let object = json!({ "metadata": { "name": key.name }, "spec": spec });
-                self.client.create(&TRUST_BUNDLES, ("", "", ""), &object).await?;
+                self.client
+                    .create(&TRUST_BUNDLES, ObjectPath::COLLECTION, &object)
+                    .await?;
             }
         }
 

@@ -14,7 +14,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use controller_runtime::{
-    Action, Cache, Client, DeleteOptions, ObjectKey, ObjectView, Reconcile, WatchSource, WorkQueue, failure,
+    Action, Cache, Client, DeleteOptions, ObjectKey, ObjectPath, ObjectView, Reconcile, WatchSource,
+    WorkQueue, failure,
 };
 use jiff::Timestamp;
 use json_tree::{Value, json};
@@ -116,7 +117,11 @@ impl CsrController {
     async fn write(&self, key: &ObjectKey, part: &str, tree: &Value) -> Result<Action, kube::Error> {
         match self
             .client
-            .update(&resources::SIGNING_REQUESTS, ("", &key.name, part), tree)
+            .update(
+                &resources::SIGNING_REQUESTS,
+                ObjectPath::cluster(&key.name).subresource(part),
+                tree,
+            )
             .await
         {
             Err(error) if !failure::is_overtaken(&error) => Err(error),
@@ -175,7 +180,11 @@ impl CsrController {
 
         let answer = self
             .client
-            .create_whole(&resources::SUBJECT_ACCESS_REVIEWS, ("", "", ""), &review)
+            .create_whole(
+                &resources::SUBJECT_ACCESS_REVIEWS,
+                ObjectPath::COLLECTION,
+                &review,
+            )
             .await?;
 
         Ok(answer["status"]["allowed"] == true)

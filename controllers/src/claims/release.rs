@@ -91,7 +91,7 @@ impl Reconcile for ClaimReleaseController {
         };
 
         let mut tree = claim.tree.clone();
-        let status = (key.namespace.as_str(), key.name.as_str(), "status");
+        let status = key.path().status();
 
         match step {
             ClaimReleaseAction::WriteStatus(new) => {
@@ -146,7 +146,7 @@ impl ClaimReleaseController {
         claim["metadata"]["finalizers"] = others.collect();
 
         self.client
-            .update(&RESOURCE_CLAIMS, (&key.namespace, &key.name, ""), &claim)
+            .update(&RESOURCE_CLAIMS, key.path(), &claim)
             .await
             .map(drop)
     }

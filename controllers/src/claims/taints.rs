@@ -10,8 +10,8 @@ use std::sync::Arc;
 
 use api_objects::tree::{list_at, str_at};
 use controller_runtime::{
-    Action, Cache, Client, DeleteOptions, EventRecorder, EventType, ObjectKey, ObjectReference, PatchKind,
-    Reconcile, WatchSource, WorkQueue,
+    Action, Cache, Client, DeleteOptions, EventRecorder, EventType, ObjectKey, ObjectPath, ObjectReference,
+    PatchKind, Reconcile, WatchSource, WorkQueue,
 };
 use jiff::Timestamp;
 use json_tree::{Value, json};
@@ -273,7 +273,7 @@ impl DeviceTaintController {
         self.client
             .patch(
                 &PODS,
-                (&pod.namespace, &pod.name, "status"),
+                ObjectPath::namespaced(&pod.namespace, &pod.name).status(),
                 PatchKind::Strategic,
                 &patch,
             )

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use controller_runtime::{
-    Action, Cache, Client, EventRecorder, EventType, Expectations, ObjectKey, ObjectReference, PatchKind,
-    Reconcile, WatchSource, WorkQueue, failure,
+    Action, Cache, Client, EventRecorder, EventType, Expectations, ObjectKey, ObjectPath, ObjectReference,
+    PatchKind, Reconcile, WatchSource, WorkQueue, failure,
 };
 use json_tree::json;
 
@@ -137,12 +137,7 @@ impl Reconcile for ClaimTemplateController {
             let patch = json!({ "metadata": { "uid": pod.metadata.uid }, "status": { "resourceClaimStatuses": statuses } });
 
             self.client
-                .patch(
-                    &PODS,
-                    (&key.namespace, &key.name, "status"),
-                    PatchKind::Strategic,
-                    &patch,
-                )
+                .patch(&PODS, key.path().status(), PatchKind::Strategic, &patch)
                 .await?;
         }
 
@@ -179,7 +174,11 @@ impl ClaimTemplateController {
 
         let created = self
             .client
-            .create(&RESOURCE_CLAIMS, (&pod.namespace, "", ""), &claim)
+            .create(
+                &RESOURCE_CLAIMS,
+                ObjectPath::collection_in(&pod.namespace),
+                &claim,
+            )
             .await;
 
         let created = created
@@ -205,7 +204,7 @@ impl ClaimTemplateController {
             self.client
                 .patch(
                     &RESOURCE_CLAIMS,
-                    (&pod.metadata.namespace, &claim.metadata.name, "status"),
+                    ObjectPath::namespaced(&pod.metadata.namespace, &claim.metadata.name).status(),
                     PatchKind::Strategic,
                     &patch,
                 )

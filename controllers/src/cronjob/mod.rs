@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use controller_runtime::{
-    Action, Cache, Client, DeleteOptions, EventRecorder, EventType, Expectations, ObjectKey, ObjectReference,
-    ObjectView as _, OwnerReference, Reconcile, WorkQueue, failure,
+    Action, Cache, Client, DeleteOptions, EventRecorder, EventType, Expectations, ObjectKey, ObjectPath,
+    ObjectReference, ObjectView as _, OwnerReference, Reconcile, WorkQueue, failure,
 };
 use jiff::{SignedDuration, Timestamp};
 use json_tree::{Value, json};
@@ -248,7 +248,7 @@ impl CronJobController {
 
         let written = match self
             .client
-            .create(&resources::JOBS, (&key.namespace, "", ""), &job)
+            .create(&resources::JOBS, ObjectPath::collection_in(&key.namespace), &job)
             .await
         {
             Ok(written) => written,

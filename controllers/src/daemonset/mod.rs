@@ -13,8 +13,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use controller_runtime::{
-    Action, Cache, CacheChange, EventType, Expectations, ObjectKey, ObjectView as _, PatchKind, Reconcile,
-    WatchSource, WorkQueue,
+    Action, Cache, CacheChange, EventType, Expectations, ObjectKey, ObjectPath, ObjectView as _, PatchKind,
+    Reconcile, WatchSource, WorkQueue,
 };
 use jiff::Timestamp;
 use json_tree::{Value, json};
@@ -284,7 +284,7 @@ impl DaemonSetController {
                 .is_some_and(|own| others.contains(&own.as_str()))
             {
                 let patch = json!({ "metadata": { "uid": pod.metadata.uid, "labels": { HASH: hash } } });
-                let path = (key.namespace.as_str(), pod.metadata.name.as_str(), "");
+                let path = ObjectPath::namespaced(&key.namespace, &pod.metadata.name);
 
                 let written = self
                     .control

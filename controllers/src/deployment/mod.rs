@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use controller_runtime::{
     Action, Cache, CacheChange, Client, DeleteOptions, EventRecorder, EventType, Expectations, LabelSelector,
-    ObjectKey, ObjectReference, ObjectView as _, Reconcile, WorkQueue, clock, failure,
+    ObjectKey, ObjectPath, ObjectReference, ObjectView as _, Reconcile, WorkQueue, clock, failure,
 };
 use json_tree::{Value, json};
 
@@ -34,10 +34,6 @@ use crate::{ControllerContext, resources};
 const WORKERS: usize = 5;
 /// Pause until the next attempt if a cache lacks a write of this controller.
 const LAG_PAUSE: Duration = Duration::from_secs(1);
-/// In the path of a write: the object itself.
-const NO_SUBRESOURCE: &str = "";
-/// In the path of a creation: the name is in the object.
-const NO_NAME: &str = "";
 
 struct DeploymentController {
     client: Client,
@@ -228,7 +224,7 @@ impl Reconcile for DeploymentController {
         if let Some(rollback) = rollback::plan(&deployment, &sets) {
             let (event_type, reason, message) = rollback.event;
 
-            let path = (key.namespace.as_str(), key.name.as_str(), NO_SUBRESOURCE);
+            let path = key.path();
             let written = self
                 .client
                 .update(&resources::DEPLOYMENTS, path, &rollback.tree)
@@ -374,7 +370,7 @@ impl DeploymentController {
 
         let (written, event) = match action {
             DeploymentAction::Create { name, tree, event } => {
-                let path = (key.namespace.as_str(), NO_NAME, NO_SUBRESOURCE);
+                let path = ObjectPath::collection_in(&key.namespace);
 
                 match self.client.create(sets, path, tree).await {
                     Ok(written) => (written, event),
@@ -382,7 +378,7 @@ impl DeploymentController {
                 }
             }
             DeploymentAction::Update { name, tree, event } => {
-                let path = (key.namespace.as_str(), name.as_str(), NO_SUBRESOURCE);
+                let path = ObjectPath::namespaced(&key.namespace, &name);
                 let written = self.client.update(sets, path, tree).await?;
 
                 (written, event)
@@ -494,7 +490,7 @@ impl DeploymentController {
             tree["metadata"]["annotations"][REVISION] = revision.into();
         }
 
-        let path = (key.namespace.as_str(), key.name.as_str(), "status");
+        let path = key.path().status();
 
         match self.client.update(&resources::DEPLOYMENTS, path, &tree).await {
             Ok(written) => {

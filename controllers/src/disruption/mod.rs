@@ -107,7 +107,7 @@ impl Reconcile for DisruptionController {
 
             // The update fails if the budget has changed, because the API server may just have allowed an
             // eviction.
-            let path = (key.namespace.as_str(), key.name.as_str(), "status");
+            let path = key.path().status();
             let mut tree = budget.tree.clone();
             tree["status"] = json!(status);
 

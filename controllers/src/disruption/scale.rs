@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use controller_runtime::{Client, ObjectMetadata, OwnerReference, ResourceType, failure};
+use controller_runtime::{Client, ObjectMetadata, ObjectPath, OwnerReference, ResourceType, failure};
 use serde::Deserialize;
 
 use crate::ownership::resource_of;
@@ -105,7 +105,9 @@ async fn read(
     owner: &OwnerReference,
 ) -> Result<Option<ScalableWorkload>, String> {
     match client
-        .get_path::<ScalableWorkload>(&resource.path(namespace, &owner.name, subresource))
+        .get_path::<ScalableWorkload>(
+            &resource.path(ObjectPath::namespaced(namespace, &owner.name).subresource(subresource)),
+        )
         .await
     {
         Ok(workload) => Ok((workload.metadata.uid == owner.uid).then_some(workload)),

@@ -85,7 +85,7 @@ impl Reconcile for StaleDisruptionController {
             "status": { "conditions": [condition] },
         });
 
-        let path = (key.namespace.as_str(), key.name.as_str(), "status");
+        let path = key.path().status();
 
         match self
             .client

@@ -25,8 +25,8 @@ use std::time::Duration;
 
 use controller_runtime::{
     Action, Cache, CacheChange, Client, DeleteOptions, EventRecorder, EventType, Expectations, ObjectKey,
-    ObjectMetadata, ObjectReference, ObjectView as _, Reconcile, WatchSource, WorkQueue, WritePacer, clock,
-    failure,
+    ObjectMetadata, ObjectPath, ObjectReference, ObjectView as _, Reconcile, WatchSource, WorkQueue,
+    WritePacer, clock, failure,
 };
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
@@ -44,10 +44,6 @@ const ZONE: &str = "topology.kubernetes.io/zone";
 const WORKERS: usize = 5;
 /// Pause until the next attempt if a cache lacks a write of this controller.
 const LAG_PAUSE: Duration = Duration::from_secs(1);
-/// In the path of a write: the object itself.
-const NO_SUBRESOURCE: &str = "";
-/// In the path of a creation: the object has the name, or its prefix.
-const NO_NAME: &str = "";
 
 /// The caches that the controllers share.
 #[derive(Clone)]
@@ -519,12 +515,12 @@ impl SliceWriter {
         let answer = match action {
             slices::EndpointSliceAction::Create(tree) => {
                 self.client
-                    .create(resource, (&key.namespace, NO_NAME, NO_SUBRESOURCE), tree)
+                    .create(resource, ObjectPath::collection_in(&key.namespace), tree)
                     .await?
             }
             slices::EndpointSliceAction::Update { name, tree } => {
                 self.client
-                    .update(resource, (&key.namespace, name, NO_SUBRESOURCE), tree)
+                    .update(resource, ObjectPath::namespaced(&key.namespace, name), tree)
                     .await?
             }
             slices::EndpointSliceAction::Delete { name, uid } => {
@@ -697,7 +693,7 @@ impl Reconcile for EndpointsController {
             Some(subsets::EndpointsAction::Create(tree)) => {
                 let answer = self
                     .client
-                    .create(resource, (&key.namespace, NO_NAME, NO_SUBRESOURCE), &tree)
+                    .create(resource, ObjectPath::collection_in(&key.namespace), &tree)
                     .await;
 
                 (
@@ -707,10 +703,7 @@ impl Reconcile for EndpointsController {
                 )
             }
             Some(subsets::EndpointsAction::Update(tree)) => {
-                let answer = self
-                    .client
-                    .update(resource, (&key.namespace, &key.name, NO_SUBRESOURCE), &tree)
-                    .await;
+                let answer = self.client.update(resource, key.path(), &tree).await;
 
                 (
                     answer,

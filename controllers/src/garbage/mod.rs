@@ -20,7 +20,7 @@ use std::time::Duration;
 use controller_runtime::client::{PartialObject, Preconditions};
 use controller_runtime::panics::Quarantine;
 use controller_runtime::{
-    Action, Cache, Client, DeleteOptions, EventRecorder, EventType, ObjectKey, ObjectMetadata,
+    Action, Cache, Client, DeleteOptions, EventRecorder, EventType, ObjectKey, ObjectMetadata, ObjectPath,
     ObjectReference, OwnerReference, PatchKind, Reconcile, ResourceType, WorkQueue, failure, panics,
 };
 use futures::StreamExt;
@@ -615,7 +615,7 @@ impl GarbageCollector {
         strategic: &Value,
         change: impl FnOnce(&mut Vec<OwnerReference>),
     ) -> Result<(), kube::Error> {
-        let path = (identity.namespace.as_str(), identity.name.as_str(), "");
+        let path = ObjectPath::namespaced(&identity.namespace, &identity.name);
 
         match self
             .client
@@ -674,7 +674,7 @@ impl GarbageCollector {
             "finalizers": finalizers,
         } });
 
-        let path = (identity.namespace.as_str(), identity.name.as_str(), "");
+        let path = ObjectPath::namespaced(&identity.namespace, &identity.name);
 
         match self.client.patch(resource, path, PatchKind::Merge, &patch).await {
             Err(error) if failure::is_not_found(&error) => Ok(()),

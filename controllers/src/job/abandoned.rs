@@ -116,7 +116,7 @@ impl Reconcile for AbandonedPodController {
         let patch =
             json!({ "metadata": { "resourceVersion": pod.metadata.resource_version, "finalizers": others } });
 
-        let path = (key.namespace.as_str(), key.name.as_str(), "");
+        let path = key.path();
 
         match self
             .client

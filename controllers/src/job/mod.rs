@@ -17,8 +17,8 @@ use std::time::Duration;
 
 use controller_runtime::client::Preconditions;
 use controller_runtime::{
-    Action, Cache, Client, DeleteOptions, Expectations, LabelSelector, ObjectKey, ObjectView as _, PatchKind,
-    Reconcile, WorkQueue, failure,
+    Action, Cache, Client, DeleteOptions, Expectations, LabelSelector, ObjectKey, ObjectPath,
+    ObjectView as _, PatchKind, Reconcile, WorkQueue, failure,
 };
 use futures::FutureExt as _;
 use jiff::{SignedDuration, Timestamp};
@@ -305,7 +305,7 @@ impl JobController {
     /// Removes the finalizer of a pod that has been counted.
     async fn release(&self, key: &ObjectKey, name: &str) -> Result<(), kube::Error> {
         let patch = json!({ "metadata": { "$deleteFromPrimitiveList/finalizers": [FINALIZER] } });
-        let path = (key.namespace.as_str(), name, "");
+        let path = ObjectPath::namespaced(&key.namespace, name);
 
         match self
             .control

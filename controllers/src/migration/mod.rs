@@ -10,8 +10,8 @@ use std::sync::Arc;
 use api_objects::tree::str_at;
 use controller_runtime::client::PartialObject;
 use controller_runtime::{
-    Action, Cache, Client, ObjectKey, ObjectView as _, PatchKind, Reconcile, ResourceType, WorkQueue, clock,
-    failure,
+    Action, Cache, Client, ObjectKey, ObjectPath, ObjectView as _, PatchKind, Reconcile, ResourceType,
+    WorkQueue, clock, failure,
 };
 use futures::StreamExt as _;
 use jiff::SignedDuration;
@@ -118,7 +118,11 @@ impl Reconcile for StorageVersionMigrator {
 impl StorageVersionMigrator {
     async fn write(&self, key: &ObjectKey, migration: &Value) -> Result<Value, kube::Error> {
         self.client
-            .update_whole(&resources::MIGRATIONS, ("", &key.name, "status"), migration)
+            .update_whole(
+                &resources::MIGRATIONS,
+                ObjectPath::cluster(&key.name).status(),
+                migration,
+            )
             .await
     }
 
@@ -136,8 +140,8 @@ impl StorageVersionMigrator {
 
         let patch = |object: PartialObject| {
             let metadata = object.metadata;
-            let place = (metadata.namespace.as_str(), metadata.name.as_str(), "");
-            self.client.patch(resource, place, PatchKind::Merge, &json!({}))
+            let path = metadata.path();
+            self.client.patch(resource, path, PatchKind::Merge, &json!({}))
         };
 
         let mut answers = futures::stream::iter(list.items)
@@ -178,7 +182,7 @@ impl StorageVersionMigrator {
         self.client
             .patch(
                 &resources::DEFINITIONS,
-                ("", name, "status"),
+                ObjectPath::cluster(name).status(),
                 PatchKind::Merge,
                 &patch,
             )

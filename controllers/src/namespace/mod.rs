@@ -12,8 +12,8 @@ use std::time::Duration;
 
 use controller_runtime::client::{ObjectList, PartialObject};
 use controller_runtime::{
-    Action, Cache, Client, DeleteOptions, ObjectKey, ObjectView as _, Reconcile, ResourceType, WorkQueue,
-    failure,
+    Action, Cache, Client, DeleteOptions, ObjectKey, ObjectPath, ObjectView as _, Reconcile, ResourceType,
+    WorkQueue, failure,
 };
 use futures::StreamExt;
 use jiff::{SignedDuration, Timestamp};
@@ -134,7 +134,11 @@ impl NamespaceController {
 
             namespace = self
                 .client
-                .update_whole(&resources::NAMESPACES, ("", name, "status"), &namespace)
+                .update_whole(
+                    &resources::NAMESPACES,
+                    ObjectPath::cluster(name).status(),
+                    &namespace,
+                )
                 .await?;
         }
 
@@ -154,7 +158,11 @@ impl NamespaceController {
 
             namespace = self
                 .client
-                .update_whole(&resources::NAMESPACES, ("", name, "status"), &namespace)
+                .update_whole(
+                    &resources::NAMESPACES,
+                    ObjectPath::cluster(name).status(),
+                    &namespace,
+                )
                 .await?;
         }
 
@@ -172,7 +180,11 @@ impl NamespaceController {
                 namespace["spec"] = json!({ "finalizers": rest });
 
                 self.client
-                    .update(&resources::NAMESPACES, ("", name, "finalize"), &namespace)
+                    .update(
+                        &resources::NAMESPACES,
+                        ObjectPath::cluster(name).subresource("finalize"),
+                        &namespace,
+                    )
                     .await?;
 
                 Ok(Action::AwaitChange)

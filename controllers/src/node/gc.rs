@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use controller_runtime::client::PartialObject;
 use controller_runtime::{
-    Action, Cache, Client, DeleteOptions, ObjectKey, ObjectView as _, PatchKind, Reconcile, WorkQueue,
-    failure,
+    Action, Cache, Client, DeleteOptions, ObjectKey, ObjectPath, ObjectView as _, PatchKind, Reconcile,
+    WorkQueue, failure,
 };
 use json_tree::json;
 use parking_lot::{Mutex, MutexGuard};
@@ -256,7 +256,7 @@ impl PodGcController {
                 }]);
             }
 
-            let path = (namespace, name, "status");
+            let path = ObjectPath::namespaced(namespace, name).status();
 
             self.client
                 .patch(&resources::PODS, path, PatchKind::Strategic, &patch)

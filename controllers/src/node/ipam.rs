@@ -11,8 +11,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use controller_runtime::{
-    Action, Cache, Client, EventRecorder, EventType, ObjectKey, ObjectReference, ObjectView as _, PatchKind,
-    Reconcile, WorkQueue, failure,
+    Action, Cache, Client, EventRecorder, EventType, ObjectKey, ObjectPath, ObjectReference, ObjectView as _,
+    PatchKind, Reconcile, WorkQueue, failure,
 };
 use json_tree::{Value, json};
 use parking_lot::Mutex;
@@ -403,7 +403,7 @@ impl Reconcile for NodeIpamController {
             .client
             .patch(
                 &resources::NODES,
-                ("", &key.name, ""),
+                ObjectPath::cluster(&key.name),
                 PatchKind::Strategic,
                 &patch,
             )

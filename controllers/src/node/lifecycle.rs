@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use controller_runtime::{
     Action, Cache, CacheChange, Client, DeleteOptions, EventRecorder, EventType, LeasePace, ObjectKey,
-    ObjectMetadata, ObjectReference, ObjectView as _, PatchKind, Reconcile, WatchSource, WorkQueue, failure,
+    ObjectMetadata, ObjectPath, ObjectReference, ObjectView as _, PatchKind, Reconcile, WatchSource,
+    WorkQueue, failure,
 };
 use jiff::{SignedDuration, Timestamp};
 use json_tree::{Value, json};
@@ -524,7 +525,12 @@ impl NodeLifecycleController {
     ) -> Result<String, kube::Error> {
         let written = self
             .client
-            .patch(&resources::NODES, ("", name, part), kind, patch)
+            .patch(
+                &resources::NODES,
+                ObjectPath::cluster(name).subresource(part),
+                kind,
+                patch,
+            )
             .await?
             .metadata;
 
@@ -739,7 +745,7 @@ impl NodeLifecycleController {
     async fn patch_pod(&self, pod: &Pod, precondition: Value, condition: Value) -> Result<(), kube::Error> {
         let metadata = &pod.metadata;
         let patch = json!({ "metadata": precondition, "status": { "conditions": [condition] } });
-        let path = (metadata.namespace.as_str(), metadata.name.as_str(), "status");
+        let path = metadata.path().status();
 
         match self
             .client

@@ -257,9 +257,9 @@ impl ProtectionFinalizer {
     }
 
     async fn write(&self, key: &ObjectKey, object: Value) -> Result<(), kube::Error> {
-        let place = (key.namespace.as_str(), key.name.as_str(), "");
+        let path = key.path();
 
-        match self.client.update(self.resource, place, &object).await {
+        match self.client.update(self.resource, path, &object).await {
             Err(error) if !failure::is_not_found(&error) => Err(error),
             _ => Ok(()),
         }

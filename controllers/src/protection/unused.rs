@@ -77,7 +77,7 @@ impl Reconcile for UnusedClaimController {
             return Ok(Action::AwaitChange);
         };
 
-        let status = (key.namespace.as_str(), key.name.as_str(), "status");
+        let status = key.path().status();
 
         match self.client.update(&resources::CLAIMS, status, &changed).await {
             // The newer version of the claim queues it again.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use api_objects::directories::{self, USED};
 use api_objects::tree::str_at;
-use controller_runtime::{Action, Cache, Client, ObjectKey, Reconcile, WorkQueue, failure};
+use controller_runtime::{Action, Cache, Client, ObjectKey, ObjectPath, Reconcile, WorkQueue, failure};
 use jiff::Timestamp;
 
 use crate::views::{Pod, StorageBinding, WithTree};
@@ -121,7 +121,7 @@ impl Reconcile for UsedVolumeController {
 
             match self
                 .client
-                .update(&resources::VOLUMES, ("", name, ""), &marked)
+                .update(&resources::VOLUMES, ObjectPath::cluster(name), &marked)
                 .await
             {
                 Err(error) if failure::is_conflict(&error) => next = Action::Retry,

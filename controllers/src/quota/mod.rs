@@ -177,11 +177,11 @@ impl Reconcile for QuotaController {
 
         if status != quota["status"] {
             quota["status"] = status;
-            let place = (key.namespace.as_str(), key.name.as_str(), "status");
+            let path = key.path().status();
 
             match self
                 .client
-                .update(&resources::RESOURCE_QUOTAS, place, &quota)
+                .update(&resources::RESOURCE_QUOTAS, path, &quota)
                 .await
             {
                 Err(error) if failure::is_conflict(&error) => return Ok(Action::Retry),

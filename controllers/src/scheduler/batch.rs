@@ -1,8 +1,8 @@
 //! Sends the bindings that become ready while earlier ones are under way as one transaction.
 
 use api_objects::tree::str_at;
-use controller_runtime::Client;
 use controller_runtime::panics::PanicBackoff;
+use controller_runtime::{Client, ObjectPath};
 use json_tree::{Value, json};
 use tokio::sync::{mpsc, oneshot};
 
@@ -84,11 +84,11 @@ async fn run(client: &Client, receiver: &mut mpsc::Receiver<QueuedBinding>) {
 }
 
 async fn single(client: &Client, binding: &Value) -> Result<(), kube::Error> {
-    let place = (
+    let path = ObjectPath::namespaced(
         str_at(binding, "metadata.namespace"),
         str_at(binding, "metadata.name"),
-        "binding",
-    );
+    )
+    .subresource("binding");
 
-    client.submit(&resources::PODS, place, binding).await
+    client.submit(&resources::PODS, path, binding).await
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use api_objects::provisioning::SELECTED_NODE;
 use api_objects::tree::at;
-use controller_runtime::{ObjectView as _, failure};
+use controller_runtime::{ObjectPath, ObjectView as _, failure};
 
 use super::Scheduler;
 use super::storage::{StorageObject, VolumeChoice, selected_node};
@@ -63,7 +63,7 @@ impl Scheduler {
             self.client
                 .update(
                     &resources::VOLUMES,
-                    ("", volume.metadata.name.as_str(), ""),
+                    ObjectPath::cluster(&volume.metadata.name),
                     &bound,
                 )
                 .await?;
@@ -114,15 +114,11 @@ impl Scheduler {
         let mut wanted = claim.tree.clone();
         plan::annotate(&mut wanted, SELECTED_NODE, node);
 
-        let place = (
-            claim.metadata.namespace.as_str(),
-            claim.metadata.name.as_str(),
-            "",
-        );
+        let path = claim.metadata.path();
 
         Ok(self
             .client
-            .update(&resources::CLAIMS, place, &wanted)
+            .update(&resources::CLAIMS, path, &wanted)
             .await?
             .metadata
             .position())

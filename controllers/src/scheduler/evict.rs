@@ -118,7 +118,7 @@ impl Scheduler {
     async fn try_patch_status(&self, pod: &Pod, mut patch: Value) -> Result<(), kube::Error> {
         let metadata = &pod.metadata;
         patch["metadata"] = json!({ "uid": metadata.uid });
-        let path = (metadata.namespace.as_str(), metadata.name.as_str(), "status");
+        let path = metadata.path().status();
 
         match self
             .client

@@ -7,7 +7,7 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 
 use api_objects::tree::list_at;
-use controller_runtime::{ObjectKey, PatchKind, failure};
+use controller_runtime::{ObjectKey, ObjectPath, PatchKind, failure};
 use json_tree::json;
 use values::time;
 
@@ -177,7 +177,7 @@ impl Scheduler {
         let group = group.clone();
 
         tasks::spawn(async move {
-            let status = (group.namespace.as_str(), group.name.as_str(), "status");
+            let status = ObjectPath::namespaced(&group.namespace, &group.name).status();
 
             let written = client
                 .patch(&resources::POD_GROUPS, status, PatchKind::Strategic, &patch)

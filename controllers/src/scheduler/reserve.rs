@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use api_objects::tree::{list_at, str_at, strings_at};
-use controller_runtime::{DeleteOptions, ObjectKey, PatchKind, failure};
+use controller_runtime::{DeleteOptions, ObjectKey, ObjectPath, PatchKind, failure};
 use json_tree::{Value, json};
 
 use super::Scheduler;
@@ -111,10 +111,7 @@ impl Scheduler {
         if !allocation.is_null() && !finalizers.contains(&FINALIZER) {
             claim["metadata"]["finalizers"] = [&finalizers[..], &[FINALIZER]].concat().into();
 
-            let written = self
-                .client
-                .update(&RESOURCE_CLAIMS, (&key.namespace, &key.name, ""), claim)
-                .await?;
+            let written = self.client.update(&RESOURCE_CLAIMS, key.path(), claim).await?;
 
             claim["metadata"]["resourceVersion"] = written.metadata.resource_version.into();
         }
@@ -132,7 +129,7 @@ impl Scheduler {
 
         let written = self
             .client
-            .update(&RESOURCE_CLAIMS, (&key.namespace, &key.name, "status"), claim)
+            .update(&RESOURCE_CLAIMS, key.path().status(), claim)
             .await?;
 
         claim["metadata"]["resourceVersion"] = written.metadata.resource_version.into();
@@ -161,14 +158,19 @@ impl Scheduler {
 
         let claim = self
             .client
-            .create_whole(&RESOURCE_CLAIMS, (namespace, "", ""), &claim)
+            .create_whole(&RESOURCE_CLAIMS, ObjectPath::collection_in(namespace), &claim)
             .await?;
 
         let status = json!({ "resourceClaimName": claim["metadata"]["name"], "requestMappings": mappings });
         let patch = json!({ "metadata": { "uid": pod.metadata.uid }, "status": { "extendedResourceClaimStatus": status } });
 
         self.client
-            .patch(&PODS, (namespace, name, "status"), PatchKind::Merge, &patch)
+            .patch(
+                &PODS,
+                ObjectPath::namespaced(namespace, name).status(),
+                PatchKind::Merge,
+                &patch,
+            )
             .await?;
 
         Ok(claim)
@@ -265,7 +267,7 @@ impl Scheduler {
 
             let written = self
                 .client
-                .update(&RESOURCE_CLAIMS, (&key.namespace, &key.name, "status"), &claim)
+                .update(&RESOURCE_CLAIMS, key.path().status(), &claim)
                 .await?
                 .metadata;
 

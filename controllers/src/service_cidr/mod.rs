@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use controller_runtime::{
-    Action, Cache, Client, EventRecorder, EventType, ObjectKey, ObjectReference, ObjectView, PatchKind,
-    Reconcile, WatchSource, WorkQueue, failure,
+    Action, Cache, Client, EventRecorder, EventType, ObjectKey, ObjectPath, ObjectReference, ObjectView,
+    PatchKind, Reconcile, WatchSource, WorkQueue, failure,
 };
 use json_tree::json;
 
@@ -169,7 +169,12 @@ impl ServiceCidrController {
         };
 
         self.client
-            .patch(&resources::SERVICE_CIDRS, ("", name, part), kind, &patch)
+            .patch(
+                &resources::SERVICE_CIDRS,
+                ObjectPath::cluster(name).subresource(part),
+                kind,
+                &patch,
+            )
             .await
             .map(drop)
     }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use controller_runtime::{
-    Action, Cache, Client, ObjectKey, PatchKind, Reconcile, WatchSource, WorkQueue, failure,
+    Action, Cache, Client, ObjectKey, ObjectPath, PatchKind, Reconcile, WatchSource, WorkQueue, failure,
 };
 use json_tree::json;
 use tokio::time::Instant;
@@ -106,7 +106,7 @@ impl Reconcile for SimulatedLeaseController {
                 self.client
                     .patch(
                         &resources::LEASES,
-                        (NAMESPACE, name, ""),
+                        ObjectPath::namespaced(NAMESPACE, name),
                         PatchKind::Merge,
                         &lease,
                     )
@@ -114,7 +114,7 @@ impl Reconcile for SimulatedLeaseController {
             }
             None => {
                 self.client
-                    .create(&resources::LEASES, (NAMESPACE, "", ""), &lease)
+                    .create(&resources::LEASES, ObjectPath::collection_in(NAMESPACE), &lease)
                     .await
             }
         };

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use api_objects::simulated::{GENERATED, LABEL};
 use api_objects::tree::{list_at, str_at};
-use controller_runtime::{Cache, Client, DeleteOptions, ObjectKey, WatchSource};
+use controller_runtime::{Cache, Client, DeleteOptions, ObjectKey, ObjectPath, WatchSource};
 use futures::future::BoxFuture;
 use futures::{StreamExt as _, TryStreamExt as _};
 use tokio_util::sync::CancellationToken;
@@ -80,7 +80,7 @@ async fn resize(client: &Client, count: u32, cluster_cidrs: &[String]) -> Result
 
     let create = |number| {
         let node = plan::generated(number, &cluster, controller_runtime::clock::now());
-        client.create(&resources::NODES, ("", "", ""), &node)
+        client.create(&resources::NODES, ObjectPath::COLLECTION, &node)
     };
 
     let created = futures::stream::iter(missing)

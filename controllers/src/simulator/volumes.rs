@@ -8,7 +8,8 @@ use api_objects::directories::{PROVISIONED_BY, annotation};
 use api_objects::provisioning;
 use api_objects::tree::str_at;
 use controller_runtime::{
-    Action, Cache, Client, DeleteOptions, ObjectKey, PatchKind, Reconcile, WatchSource, WorkQueue, failure,
+    Action, Cache, Client, DeleteOptions, ObjectKey, ObjectPath, PatchKind, Reconcile, WatchSource,
+    WorkQueue, failure,
 };
 use json_tree::{Value, json};
 use values::quantity;
@@ -53,7 +54,7 @@ pub(super) async fn create_class(client: &Client) -> Result<(), kube::Error> {
     });
 
     client
-        .create(&resources::STORAGE_CLASSES, ("", "", ""), &class)
+        .create(&resources::STORAGE_CLASSES, ObjectPath::COLLECTION, &class)
         .await
         .map(drop)
 }
@@ -135,7 +136,7 @@ impl SimulatedProvisioner {
         });
 
         self.client
-            .create(&resources::VOLUMES, ("", "", ""), &volume)
+            .create(&resources::VOLUMES, ObjectPath::COLLECTION, &volume)
             .await
             .map(drop)
     }
@@ -152,14 +153,19 @@ impl SimulatedProvisioner {
         let patch = json!({"spec": {"capacity": {"storage": wanted}}});
 
         self.client
-            .patch(&resources::VOLUMES, ("", name, ""), PatchKind::Merge, &patch)
+            .patch(
+                &resources::VOLUMES,
+                ObjectPath::cluster(name),
+                PatchKind::Merge,
+                &patch,
+            )
             .await?;
 
         let patch = json!({"metadata": {"uid": claim["metadata"]["uid"]}, "status": {"capacity": {"storage": wanted}}});
-        let place = (key.namespace.as_str(), key.name.as_str(), "status");
+        let path = key.path().status();
 
         self.client
-            .patch(&resources::CLAIMS, place, PatchKind::Merge, &patch)
+            .patch(&resources::CLAIMS, path, PatchKind::Merge, &patch)
             .await
             .map(drop)
     }

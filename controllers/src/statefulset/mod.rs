@@ -12,8 +12,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use controller_runtime::{
-    Action, Cache, EventType, Expectations, ObjectKey, ObjectMetadata, ObjectView as _, OwnerReference,
-    PatchKind, Reconcile, WatchSource, WorkQueue, failure,
+    Action, Cache, EventType, Expectations, ObjectKey, ObjectMetadata, ObjectPath, ObjectView as _,
+    OwnerReference, PatchKind, Reconcile, WatchSource, WorkQueue, failure,
 };
 use futures::FutureExt as _;
 use jiff::Timestamp;
@@ -352,7 +352,7 @@ impl StatefulSetController {
 
     async fn label(&self, set: &CachedStatefulSet, pod: &str, ordinal: i64) -> Result<(), kube::Error> {
         let patch = json!({ "metadata": { "labels": identity::labels(&set.metadata().name, ordinal) } });
-        let path = (set.metadata().namespace.as_str(), pod, "");
+        let path = ObjectPath::namespaced(&set.metadata().namespace, pod);
 
         let written = self
             .control
@@ -372,16 +372,11 @@ impl StatefulSetController {
     ) -> Result<(), kube::Error> {
         let metadata = set.metadata();
         let claim = identity::claim(set, template, ordinal);
-        let place = (metadata.namespace.as_str(), "", "");
+        let path = ObjectPath::collection_in(&metadata.namespace);
         let claim_name = claim["metadata"]["name"].as_str().unwrap_or_default();
         let pod = identity::pod_name(&metadata.name, ordinal);
 
-        match self
-            .control
-            .client
-            .create(&resources::CLAIMS, place, &claim)
-            .await
-        {
+        match self.control.client.create(&resources::CLAIMS, path, &claim).await {
             Ok(_) => {
                 let text = format!(
                     "Create Claim {claim_name} Pod {pod} in StatefulSet {} success",
@@ -444,7 +439,11 @@ impl StatefulSetController {
         tree["metadata"]["ownerReferences"] = json!(owners);
 
         match client
-            .update(&resources::CLAIMS, (namespace, claim, ""), &tree)
+            .update(
+                &resources::CLAIMS,
+                ObjectPath::namespaced(namespace, claim),
+                &tree,
+            )
             .await
         {
             Err(error) if !failure::is_not_found(&error) => Err(error),

@@ -107,11 +107,11 @@ impl LegacyTokenCleaner {
             TokenCleanupAction::Keep => {}
             TokenCleanupAction::Mark(day) => {
                 let label = json!({"metadata": {"uid": metadata.uid, "labels": {plan::INVALID_SINCE: day}}});
-                let place = (metadata.namespace.as_str(), metadata.name.as_str(), "");
+                let path = metadata.path();
 
                 let answer = self
                     .client
-                    .patch(&resources::SECRETS, place, PatchKind::Merge, &label)
+                    .patch(&resources::SECRETS, path, PatchKind::Merge, &label)
                     .await;
 
                 ignore_outdated(answer.map(drop))?;

@@ -13,7 +13,8 @@ use std::fmt;
 use std::sync::Arc;
 
 use controller_runtime::{
-    Action, Cache, Client, DeleteOptions, ObjectKey, ObjectView, Reconcile, WatchSource, WorkQueue, failure,
+    Action, Cache, Client, DeleteOptions, ObjectKey, ObjectPath, ObjectView, Reconcile, WatchSource,
+    WorkQueue, failure,
 };
 use parking_lot::{Mutex, MutexGuard};
 
@@ -178,7 +179,7 @@ impl TokenController {
             listed.retain(|reference| reference["name"] != key.name);
         }
 
-        let path = (key.namespace.as_str(), secret.account(), "");
+        let path = ObjectPath::namespaced(&key.namespace, secret.account());
 
         match self
             .client
@@ -252,11 +253,11 @@ impl TokenController {
             return Ok(Action::Retry);
         };
 
-        let place = (metadata.namespace.as_str(), metadata.name.as_str(), "");
+        let path = metadata.path();
 
         ignore_outdated(
             self.client
-                .update(&resources::SECRETS, place, &filled)
+                .update(&resources::SECRETS, path, &filled)
                 .await
                 .map(drop),
         )

@@ -7,7 +7,7 @@ use api_objects::directories::{self, HOSTNAME};
 use api_objects::provisioning::{self, SELECTED_NODE};
 use api_objects::tree::{set, str_at};
 use controller_runtime::{
-    Action, EventType, ObjectKey, ObjectReference, ObjectView as _, PatchKind, failure,
+    Action, EventType, ObjectKey, ObjectPath, ObjectReference, ObjectView as _, PatchKind, failure,
 };
 use json_tree::{Value, json};
 
@@ -77,7 +77,7 @@ impl VolumeBinder {
     async fn create(&self, claim: &ClaimOrVolume, volume: &Value) -> Result<(), kube::Error> {
         match self
             .client
-            .create(&resources::VOLUMES, ("", "", ""), volume)
+            .create(&resources::VOLUMES, ObjectPath::COLLECTION, volume)
             .await
         {
             Err(error) if failure::is_already_exists(&error) => return Ok(()),
@@ -175,11 +175,11 @@ impl VolumeBinder {
         let patch =
             json!({ "metadata": { "annotations": { datasets::RESIZED: format!("{volume}/{bytes}") } } });
 
-        let place = ("", str_at(node, "metadata.name"), "");
+        let path = ObjectPath::cluster(str_at(node, "metadata.name"));
 
         if let Err(error) = self
             .nodes
-            .patch(&resources::NODES, place, PatchKind::Merge, &patch)
+            .patch(&resources::NODES, path, PatchKind::Merge, &patch)
             .await
         {
             tracing::warn!(volume, error = %failure::message(&error), "cannot tell a node about an enlarged volume");

@@ -21,7 +21,7 @@ use std::time::Duration;
 use api_objects::directories;
 use api_objects::tree::{at, str_at};
 use controller_runtime::{
-    Action, Cache, Client, DeleteOptions, EventRecorder, EventType, ObjectKey, ObjectReference,
+    Action, Cache, Client, DeleteOptions, EventRecorder, EventType, ObjectKey, ObjectPath, ObjectReference,
     ObjectView as _, PatchKind, Reconcile, ResourceType, WatchSource, WorkQueue, failure,
 };
 use json_tree::Value;
@@ -406,10 +406,10 @@ impl VolumeBinder {
                 if let Some(patch) = patch
                     && let Some(node) = node
                 {
-                    let place = (CLUSTER_SCOPE, str_at(&node, "metadata.name"), NO_SUBRESOURCE);
+                    let path = ObjectPath::cluster(str_at(&node, "metadata.name"));
 
                     self.nodes
-                        .patch(&resources::NODES, place, PatchKind::Merge, &patch)
+                        .patch(&resources::NODES, path, PatchKind::Merge, &patch)
                         .await?;
                 }
 
@@ -544,13 +544,10 @@ impl VolumeBinder {
         tree: &Value,
         subresource: &str,
     ) -> Result<Value, kube::Error> {
-        let place = (
-            str_at(tree, "metadata.namespace"),
-            str_at(tree, "metadata.name"),
-            subresource,
-        );
+        let path = ObjectPath::namespaced(str_at(tree, "metadata.namespace"), str_at(tree, "metadata.name"))
+            .subresource(subresource);
 
-        self.client.update_whole(resource, place, tree).await
+        self.client.update_whole(resource, path, tree).await
     }
 
     fn event(&self, resource: &'static ResourceType, object: &ClaimOrVolume, event: Option<&VolumeEvent>) {

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::json;
 use crate::metadata::{ListMetadata, ObjectMetadata};
-use crate::resource::{ResourceType, push_segment};
+use crate::resource::{ObjectPath, ResourceType, push_segment};
 
 /// Asks for `PartialObjectMetadata` instead of the object.
 pub(crate) const METADATA_ONLY: &str = "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1";
@@ -112,7 +112,8 @@ impl Client {
         namespace: &str,
         name: &str,
     ) -> Result<T, kube::Error> {
-        self.get_path(&resource.path(namespace, name, "")).await
+        let path = resource.path(ObjectPath::namespaced(namespace, name));
+        self.get_path(&path).await
     }
 
     /// Reads any path, for discovery.
@@ -136,7 +137,7 @@ impl Client {
         namespace: &str,
         query: &[(&str, &str)],
     ) -> Result<ObjectList<T>, kube::Error> {
-        let path = with_query(resource.path(namespace, "", ""), query);
+        let path = with_query(resource.path(ObjectPath::collection_in(namespace)), query);
         decode_list(text(&self.bytes(request("GET", path, None, Vec::new())).await?)?)
     }
 
@@ -149,7 +150,7 @@ impl Client {
     ) -> ResponseFuture<'_, PartialObject> {
         self.metadata(request(
             "GET",
-            resource.path(namespace, name, ""),
+            resource.path(ObjectPath::namespaced(namespace, name)),
             Some(METADATA_ONLY),
             Vec::new(),
         ))
@@ -161,7 +162,7 @@ impl Client {
         resource: &ResourceType,
         namespace: &str,
     ) -> ResponseFuture<'_, ObjectList<PartialObject>> {
-        let path = resource.path(namespace, "", "");
+        let path = resource.path(ObjectPath::collection_in(namespace));
         let answer = self.bytes(request("GET", path, Some(METADATA_ONLY_LIST), Vec::new()));
         Box::pin(async move { decode_list(text(&answer.await?)?) })
     }
@@ -185,12 +186,11 @@ impl Client {
         object: &Value,
     ) -> ResponseFuture<'_, ()> {
         // For a whole event, the server would convert it from the stored version and keep the result in its cache.
-        let (namespace, name, subresource) = object_path;
-        let accept = subresource.is_empty().then_some(METADATA_ONLY);
+        let accept = object_path.subresource.is_empty().then_some(METADATA_ONLY);
 
         self.done(request(
             "POST",
-            resource.path(namespace, name, subresource),
+            resource.path(object_path),
             accept,
             encode(object),
         ))
@@ -230,7 +230,7 @@ impl Client {
     pub fn patch(
         &self,
         resource: &ResourceType,
-        (namespace, name, subresource): ObjectPath<'_>,
+        object_path: ObjectPath<'_>,
         kind: PatchKind,
         patch: &Value,
     ) -> ResponseFuture<'_, PartialObject> {
@@ -239,23 +239,19 @@ impl Client {
             PatchKind::Strategic => "application/strategic-merge-patch+json",
         };
 
-        self.metadata(patch_request(
-            resource.path(namespace, name, subresource),
-            content_type,
-            patch,
-        ))
+        self.metadata(patch_request(resource.path(object_path), content_type, patch))
     }
 
     /// Applies the fields that `manager` wants in an object, and takes them over from other managers.
     pub fn apply(
         &self,
         resource: &ResourceType,
-        (namespace, name): (&str, &str),
+        object_path: ObjectPath<'_>,
         manager: &str,
         object: &Value,
     ) -> ResponseFuture<'_, PartialObject> {
         let query = [("fieldManager", manager), ("force", "true")];
-        let path = with_query(resource.path(namespace, name, ""), &query);
+        let path = with_query(resource.path(object_path), &query);
         self.metadata(patch_request(path, "application/apply-patch+yaml", object))
     }
 
@@ -267,7 +263,7 @@ impl Client {
         name: &str,
         options: &DeleteOptions,
     ) -> ResponseFuture<'_, ()> {
-        let path = resource.path(namespace, name, "");
+        let path = resource.path(ObjectPath::namespaced(namespace, name));
         self.done(request("DELETE", path, None, encode(&typed(options))))
     }
 
@@ -278,7 +274,7 @@ impl Client {
         namespace: &str,
         options: &DeleteOptions,
     ) -> ResponseFuture<'_, ()> {
-        let path = resource.path(namespace, "", "");
+        let path = resource.path(ObjectPath::collection_in(namespace));
         self.done(request("DELETE", path, None, encode(&typed(options))))
     }
 
@@ -336,9 +332,6 @@ impl Client {
 pub(crate) fn text(bytes: &[u8]) -> Result<&str, kube::Error> {
     str::from_utf8(bytes).map_err(|error| kube::Error::SerdeError(serde_json::Error::custom(error)))
 }
-
-/// Namespace, name and subresource of an object. Parts that do not apply are empty.
-pub type ObjectPath<'a> = (&'a str, &'a str, &'a str);
 
 /// Decodes an object from JSON. Use it for large types also outside of requests: each other way to decode a type compiles its
 /// decoder again.
@@ -401,15 +394,10 @@ pub(crate) fn request(
 fn write(
     method: &str,
     resource: &ResourceType,
-    (namespace, name, subresource): ObjectPath<'_>,
+    object_path: ObjectPath<'_>,
     object: &Value,
 ) -> Request<Vec<u8>> {
-    request(
-        method,
-        resource.path(namespace, name, subresource),
-        None,
-        encode(object),
-    )
+    request(method, resource.path(object_path), None, encode(object))
 }
 
 fn patch_request(path: String, content_type: &'static str, patch: &Value) -> Request<Vec<u8>> {

@@ -29,7 +29,7 @@ use crate::client::{Client, PatchKind};
 use crate::failure;
 use crate::fair_queue;
 use crate::metadata::ObjectMetadata;
-use crate::resource::ResourceType;
+use crate::resource::{ObjectPath, ResourceType};
 
 /// Events that wait to be written. Further ones are dropped, because the server is slower than the
 /// controller.
@@ -452,7 +452,7 @@ impl EventSource {
         }: &EventWrite,
     ) -> Result<(), kube::Error> {
         if let Some(patch) = patch {
-            let path = (event_namespace(note), name.as_str(), "");
+            let path = ObjectPath::namespaced(event_namespace(note), name);
 
             match self
                 .client
@@ -476,7 +476,7 @@ impl EventSource {
     }
 
     async fn create(&self, note: &PendingEvent, name: &str, count: i64) -> Result<(), kube::Error> {
-        let path = (event_namespace(note), "", "");
+        let path = ObjectPath::collection_in(event_namespace(note));
 
         self.client
             .submit(self.resource(), path, &self.tree(note, name, count))

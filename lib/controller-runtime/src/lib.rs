@@ -62,5 +62,5 @@ pub use pace::WritePacer;
 pub use panics;
 pub use queue::WorkQueue;
 pub use reflector::WatchSource;
-pub use resource::ResourceType;
+pub use resource::{ObjectPath, ResourceType};
 pub use watch::{TypedWatcher, WatcherEvent};

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::interned::Interned;
 pub use crate::json::ListMetadata;
+use crate::resource::ObjectPath;
 
 /// The values of labels by their names.
 pub type Labels = BTreeMap<String, String>;
@@ -29,6 +30,11 @@ impl ObjectKey {
             namespace: namespace.into(),
             name: name.into(),
         }
+    }
+
+    /// Addresses the object in a request.
+    pub fn path(&self) -> ObjectPath<'_> {
+        ObjectPath::namespaced(&self.namespace, &self.name)
     }
 }
 
@@ -64,6 +70,11 @@ pub struct ObjectMetadata {
 }
 
 impl ObjectMetadata {
+    /// Addresses the object in a request.
+    pub fn path(&self) -> ObjectPath<'_> {
+        ObjectPath::namespaced(&self.namespace, &self.name)
+    }
+
     /// Namespace and name.
     pub fn key(&self) -> ObjectKey {
         ObjectKey::new(self.namespace.clone(), self.name.clone())

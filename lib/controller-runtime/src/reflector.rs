@@ -24,7 +24,7 @@ use crate::items::ListSplitter;
 use crate::lines::{LineSplitter, next_piece};
 use crate::metadata::{ObjectKey, position};
 use crate::object::{DecodeFn, ListedObjects, ReflectedObject, UnreadableObjects};
-use crate::resource::ResourceType;
+use crate::resource::{ObjectPath, ResourceType};
 use crate::{failure, json};
 
 /// Pause after the first failure. Each further failure doubles it.
@@ -134,9 +134,7 @@ impl WatchSource {
             query.push(("labelSelector", &self.labels));
         }
 
-        let no_name = "";
-        let no_subresource = "";
-        let collection = self.resource.path(&self.namespace, no_name, no_subresource);
+        let collection = self.resource.path(ObjectPath::collection_in(&self.namespace));
 
         with_query(collection, &query)
     }

@@ -21,6 +21,14 @@ pub struct ResourceType {
     pub namespaced: bool,
 }
 
+/// What a request addresses within a resource: a collection, an object, or a subresource of an object.
+#[derive(Debug, Clone, Copy)]
+pub struct ObjectPath<'a> {
+    namespace: &'a str,
+    name: &'a str,
+    pub(crate) subresource: &'a str,
+}
+
 impl ResourceType {
     /// A namespaced resource known at compile time.
     pub const fn namespaced(
@@ -66,9 +74,8 @@ impl ResourceType {
         }
     }
 
-    /// Path of the collection (empty `name`), an object, or a subresource of it.
-    /// An empty namespace on a namespaced resource means all namespaces.
-    pub fn path(&self, namespace: &str, name: &str, subresource: &str) -> String {
+    /// The URL path of a collection, an object or a subresource. A cluster-scoped resource ignores the namespace.
+    pub fn path(&self, object_path: ObjectPath<'_>) -> String {
         let mut path = String::with_capacity(128);
 
         if self.group.is_empty() {
@@ -77,25 +84,59 @@ impl ResourceType {
             path.extend(["/apis/", &self.group, "/", &self.version]);
         }
 
-        if self.namespaced && !namespace.is_empty() {
+        if self.namespaced && !object_path.namespace.is_empty() {
             path.push_str("/namespaces/");
-            push_segment(&mut path, namespace);
+            push_segment(&mut path, object_path.namespace);
         }
 
         path.push('/');
         path.push_str(&self.plural);
 
-        if !name.is_empty() {
+        if !object_path.name.is_empty() {
             path.push('/');
-            push_segment(&mut path, name);
+            push_segment(&mut path, object_path.name);
         }
 
-        if !subresource.is_empty() {
+        if !object_path.subresource.is_empty() {
             path.push('/');
-            path.push_str(subresource);
+            path.push_str(object_path.subresource);
         }
 
         path
+    }
+}
+
+impl<'a> ObjectPath<'a> {
+    /// All objects of a resource. Cluster-scoped objects are created here.
+    pub const COLLECTION: Self = Self::collection_in("");
+
+    /// The objects of one namespace. Namespaced objects are created here.
+    pub const fn collection_in(namespace: &'a str) -> Self {
+        Self::namespaced(namespace, "")
+    }
+
+    /// A cluster-scoped object.
+    pub const fn cluster(name: &'a str) -> Self {
+        Self::namespaced("", name)
+    }
+
+    /// An object in a namespace.
+    pub const fn namespaced(namespace: &'a str, name: &'a str) -> Self {
+        Self {
+            namespace,
+            name,
+            subresource: "",
+        }
+    }
+
+    /// The subresource `status` of this object.
+    pub const fn status(self) -> Self {
+        self.subresource("status")
+    }
+
+    /// A subresource of this object. An empty name stands for the object itself.
+    pub const fn subresource(self, subresource: &'a str) -> Self {
+        Self { subresource, ..self }
     }
 }
 
@@ -115,15 +156,15 @@ mod tests {
         let roles = ResourceType::cluster("rbac.authorization.k8s.io", "v1", "clusterroles", "ClusterRole");
 
         assert_eq!(
-            pods.path("a", "b", "status"),
+            pods.path(ObjectPath::namespaced("a", "b").status()),
             "/api/v1/namespaces/a/pods/b/status"
         );
 
-        assert_eq!(pods.path("", "", ""), "/api/v1/pods");
+        assert_eq!(pods.path(ObjectPath::COLLECTION), "/api/v1/pods");
         assert_eq!(ResourceType::of::<k8s_openapi::api::core::v1::Pod>(), pods);
 
         assert_eq!(
-            roles.path("ignored", "system:a b", ""),
+            roles.path(ObjectPath::namespaced("ignored", "system:a b")),
             "/apis/rbac.authorization.k8s.io/v1/clusterroles/system:a%20b"
         );
 

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use controller_runtime::events::EventApi;
 use controller_runtime::{
-    Action, Client, EventRecorder, EventType, ObjectKey, ObjectReference, PatchKind, Reconcile, WorkQueue,
-    failure,
+    Action, Client, EventRecorder, EventType, ObjectKey, ObjectPath, ObjectReference, PatchKind, Reconcile,
+    WorkQueue, failure,
 };
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
@@ -168,7 +168,10 @@ impl AcmeController {
 
         if view.secret.is_none() {
             // A quota or a policy that refuses the Secret would waste the certificate. A webhook may dislike only the empty pair.
-            let path = format!("{}?dryRun=All", SECRETS.path(&key.namespace, "", ""));
+            let path = format!(
+                "{}?dryRun=All",
+                SECRETS.path(ObjectPath::collection_in(&key.namespace))
+            );
 
             if let Err(kube::Error::Api(status)) = self
                 .client
@@ -306,12 +309,21 @@ impl AcmeController {
         let mut secret = pair.secret(name, view.directory);
 
         match present {
-            None => self.client.create(&SECRETS, (namespace, "", ""), &secret).await?,
+            None => {
+                self.client
+                    .create(&SECRETS, ObjectPath::collection_in(namespace), &secret)
+                    .await?
+            }
             Some(present) if LeafCertificate::stored_in(&present).is_some() => {
                 secret["metadata"]["resourceVersion"] = present.metadata.resource_version.into();
 
                 self.client
-                    .patch(&SECRETS, (namespace, name, ""), PatchKind::Merge, &secret)
+                    .patch(
+                        &SECRETS,
+                        ObjectPath::namespaced(namespace, name),
+                        PatchKind::Merge,
+                        &secret,
+                    )
                     .await?
             }
             Some(_) => return Ok(false),

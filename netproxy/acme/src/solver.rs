@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use controller_runtime::{Client, DeleteOptions, failure};
+use controller_runtime::{Client, DeleteOptions, ObjectPath, failure};
 use futures::future::join_all;
 use netproxy::challenges::{self, AcmeChallenge, PATH, SECRET};
 use netproxy::model::INGRESS_NAMESPACE;
@@ -21,7 +21,7 @@ pub async fn publish(client: &Client, open: &[AcmeChallenge]) -> Result<(), kube
     client
         .apply(
             &SECRETS,
-            (INGRESS_NAMESPACE, SECRET),
+            ObjectPath::namespaced(INGRESS_NAMESPACE, SECRET),
             "kontiki-acme",
             &challenges::secret(open),
         )

@@ -2,7 +2,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use controller_runtime::{Client, ObjectKey, failure};
+use controller_runtime::{Client, ObjectKey, ObjectPath, failure};
 use json_tree::json;
 use netproxy::views::UntypedObject;
 use serde::{Deserialize, Serialize};
@@ -52,7 +52,12 @@ impl AcmeState {
         let secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": key.name}, "data": {KEY: encoded}});
 
         let applied = client
-            .apply(&SECRETS, (NAMESPACE, &key.name), "kontiki-acme", &secret)
+            .apply(
+                &SECRETS,
+                ObjectPath::namespaced(NAMESPACE, &key.name),
+                "kontiki-acme",
+                &secret,
+            )
             .await;
 
         applied

@@ -36,8 +36,8 @@ use std::time::Duration;
 
 use controller_runtime::events::EventApi;
 use controller_runtime::{
-    Action, Cache, Client, EventRecorder, EventType, ObjectKey, ObjectMetadata, ObjectReference, PatchKind,
-    Reconcile, ResourceType, WatchSource, WorkQueue, failure,
+    Action, Cache, Client, EventRecorder, EventType, ObjectKey, ObjectMetadata, ObjectPath, ObjectReference,
+    PatchKind, Reconcile, ResourceType, WatchSource, WorkQueue, failure,
 };
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, join_all};
@@ -239,7 +239,7 @@ async fn create_class(client: &Client) {
     let class = json!({"apiVersion": resource.api_version(), "kind": resource.kind, "metadata": {"name": CLASS}, "spec": {"controllerName": CONTROLLER}});
 
     while client
-        .create(&resource, ("", "", ""), &class)
+        .create(&resource, ObjectPath::COLLECTION, &class)
         .await
         .is_err_and(|error| !failure::is_already_exists(&error))
     {
@@ -332,7 +332,12 @@ impl IngressController {
         let resource = PlanInputKind::Ingress.resource();
 
         self.client
-            .patch(&resource, (namespace, name, "status"), PatchKind::Merge, &patch)
+            .patch(
+                &resource,
+                ObjectPath::namespaced(namespace, name).status(),
+                PatchKind::Merge,
+                &patch,
+            )
             .await
             .map(drop)
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use controller_runtime::events::EventApi;
 use controller_runtime::{
-    Cache, Client, EventRecorder, EventType, ObjectKey, ObjectReference, PatchKind, WatchSource,
+    Cache, Client, EventRecorder, EventType, ObjectKey, ObjectPath, ObjectReference, PatchKind, WatchSource,
 };
 use futures::future::BoxFuture;
 use json_tree::{Value, json};
@@ -354,7 +354,7 @@ async fn write(client: &Client, service: &ObjectKey, patch: &Value) -> Option<u6
     match client
         .patch(
             &SERVICES,
-            (&service.namespace, &service.name, "status"),
+            ObjectPath::namespaced(&service.namespace, &service.name).status(),
             PatchKind::Strategic,
             patch,
         )

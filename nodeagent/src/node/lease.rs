@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use ::controller_runtime::failure::is_not_found;
 use ::controller_runtime::{Client, LeasePace, ResourceType};
+use controller_runtime::ObjectPath;
 use jiff::Timestamp;
 use json_tree::{Value, json};
 use k8s_openapi::api::coordination::v1::Lease;
@@ -82,7 +83,7 @@ async fn renew(
             }
 
             client
-                .update_whole(&resource, (NAMESPACE, name, ""), &lease)
+                .update_whole(&resource, ObjectPath::namespaced(NAMESPACE, name), &lease)
                 .await
         }
         Err(error) if is_not_found(&error) => {
@@ -93,7 +94,9 @@ async fn renew(
                 "spec": spec(name, duration),
             });
 
-            client.create_whole(&resource, (NAMESPACE, "", ""), &lease).await
+            client
+                .create_whole(&resource, ObjectPath::collection_in(NAMESPACE), &lease)
+                .await
         }
         Err(error) => Err(error),
     }

@@ -8,6 +8,7 @@ use ::controller_runtime::failure::{is_already_exists, is_not_found};
 use ::controller_runtime::{PatchKind, ResourceType};
 use api_objects::datasets::SPACE;
 use api_objects::directories::KEPT;
+use controller_runtime::ObjectPath;
 use jiff::Timestamp;
 use json_tree::{Value, json};
 use k8s_openapi::api::core::v1::{Node, NodeCondition, NodeStatus};
@@ -88,7 +89,7 @@ async fn register_once(context: &AgentContext, port: Option<u16>) -> Result<Node
     match context
         .objects
         .client()
-        .create(&ResourceType::of::<Node>(), ("", "", ""), &fresh)
+        .create(&ResourceType::of::<Node>(), ObjectPath::COLLECTION, &fresh)
         .await
     {
         Ok(_) => {}
@@ -144,10 +145,10 @@ async fn patch(
     kind: PatchKind,
     patch: &Value,
 ) -> Result<Node, kube::Error> {
-    let place = ("", context.options.node_name.as_str(), subresource);
+    let path = ObjectPath::cluster(&context.options.node_name).subresource(subresource);
     let client = context.objects.client();
     let nodes = ResourceType::of::<Node>();
-    request::within(request::SHORT, client.patch(&nodes, place, kind, patch)).await?;
+    request::within(request::SHORT, client.patch(&nodes, path, kind, patch)).await?;
     get(context).await
 }
 

@@ -18,6 +18,7 @@ use api_objects::pem;
 use api_objects::tree::{list_at, str_at};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use controller_runtime::ObjectPath;
 use jiff::Timestamp;
 use json_tree::{Value, json};
 use k8s_openapi::api::core::v1::{Node, Pod, PodCertificateProjection, ServiceAccount};
@@ -256,9 +257,13 @@ impl PodCertificates {
             },
         });
 
-        let created = within(LONG, self.client.create(&REQUESTS, (namespace, "", ""), &object))
-            .await?
-            .metadata;
+        let created = within(
+            LONG,
+            self.client
+                .create(&REQUESTS, ObjectPath::collection_in(namespace), &object),
+        )
+        .await?
+        .metadata;
 
         Ok(OpenRequest {
             name: created.name,

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use ::controller_runtime::failure::is_not_found;
 use ::controller_runtime::{Client, DeleteOptions, PatchKind, ResourceType};
+use controller_runtime::ObjectPath;
 use json_tree::{Map, Value, json};
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
 use tokio::sync::watch;
@@ -106,8 +107,8 @@ async fn send(client: &Client, pod: &Pod, report: &PodStatusReport) -> Result<Se
         && let Some(status) = patch(&report.stored, status)
     {
         let body = json!({ "metadata": { "uid": object }, "status": status });
-        let place = (spec::namespace(pod), spec::name(pod), "status");
-        let result = client.patch(&resource, place, PatchKind::Strategic, &body).await;
+        let path = ObjectPath::namespaced(spec::namespace(pod), spec::name(pod)).status();
+        let result = client.patch(&resource, path, PatchKind::Strategic, &body).await;
 
         match result {
             // The watch delivers the deletion, or another version if the object exists after all.

@@ -9,6 +9,7 @@ use ::controller_runtime::{
     Cache, ObjectKey, OwnerReference, PatchKind, ResourceType, TypedObject, WatchSource,
 };
 use api_objects::tree::list_at;
+use controller_runtime::ObjectPath;
 use json_tree::{Value, json};
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::storage::v1::{CSIDriver, CSINode};
@@ -121,7 +122,7 @@ async fn write_limit(context: &AgentContext, driver: &str, facts: &StorageNode) 
         context
             .objects
             .client()
-            .patch(&resource, ("", name, ""), PatchKind::Merge, &patch),
+            .patch(&resource, ObjectPath::cluster(name), PatchKind::Merge, &patch),
     )
     .await
     .map(drop)
@@ -190,7 +191,7 @@ pub(super) async fn set(
     let patch = json!({ "metadata": { "labels": labels, "annotations": { IDS: (!drivers.is_empty()).then(|| ids.to_string()) } } });
 
     let node = client
-        .patch(&nodes, ("", name, ""), PatchKind::Merge, &patch)
+        .patch(&nodes, ObjectPath::cluster(name), PatchKind::Merge, &patch)
         .await?
         .metadata;
 
@@ -207,7 +208,7 @@ pub(super) async fn set(
 
     if stored.is_none() {
         return client
-            .create(&resource, ("", "", ""), &object(&drivers))
+            .create(&resource, ObjectPath::COLLECTION, &object(&drivers))
             .await
             .map(drop);
     }
@@ -215,12 +216,22 @@ pub(super) async fn set(
     // An entry cannot be changed, only removed and added.
     if !old.iter().all(|entry| drivers.contains(entry)) {
         client
-            .patch(&resource, ("", name, ""), PatchKind::Merge, &object(&others))
+            .patch(
+                &resource,
+                ObjectPath::cluster(name),
+                PatchKind::Merge,
+                &object(&others),
+            )
             .await?;
     }
 
     client
-        .patch(&resource, ("", name, ""), PatchKind::Merge, &object(&drivers))
+        .patch(
+            &resource,
+            ObjectPath::cluster(name),
+            PatchKind::Merge,
+            &object(&drivers),
+        )
         .await
         .map(drop)
 }

@@ -5,6 +5,7 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use ::controller_runtime::{Client, ResourceType};
+use controller_runtime::ObjectPath;
 use http::Method;
 use json_tree::{Value, json};
 use k8s_openapi::api::authentication::v1::TokenReview;
@@ -189,7 +190,9 @@ impl DelegatedAuth {
             "spec": spec,
         });
 
-        self.client.create_whole(resource, ("", "", ""), &review).await
+        self.client
+            .create_whole(resource, ObjectPath::COLLECTION, &review)
+            .await
     }
 }
 

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ::controller_runtime::{DeleteOptions, ResourceType, failure};
+use controller_runtime::ObjectPath;
 use json_tree::{Value, json};
 use k8s_openapi::api::core::v1::{Node, Pod};
 use tokio::sync::watch;
@@ -161,7 +162,7 @@ async fn execute(context: &AgentContext, action: &MirrorAction) -> Result<(), ku
             let object = object(pod, &node).map_err(kube::Error::SerdeError)?;
 
             match client
-                .create(&pods, (spec::namespace(pod), "", ""), &object)
+                .create(&pods, ObjectPath::collection_in(spec::namespace(pod)), &object)
                 .await
             {
                 // The watch delivers it.

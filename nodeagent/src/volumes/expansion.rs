@@ -10,6 +10,7 @@ use ::controller_runtime::{PatchKind, ResourceType};
 use api_objects::datasets::Dataset;
 use api_objects::directories::{self, annotation};
 use api_objects::tree::{list_at, str_at, strings_at};
+use controller_runtime::ObjectPath;
 use jiff::{SignedDuration, Timestamp};
 use json_tree::{Value, json};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
@@ -344,15 +345,15 @@ async fn report(shared: &AgentContext, claim: &Value, status: Value) -> Result<S
     let patch =
         json!({ "metadata": { "resourceVersion": claim["metadata"]["resourceVersion"] }, "status": status });
 
-    let place = (
+    let path = ObjectPath::namespaced(
         str_at(claim, "metadata.namespace"),
         str_at(claim, "metadata.name"),
-        "status",
-    );
+    )
+    .status();
 
     let client = shared.objects.client();
     let claims = ResourceType::of::<PersistentVolumeClaim>();
-    let written = within(LONG, client.patch(&claims, place, PatchKind::Merge, &patch)).await;
+    let written = within(LONG, client.patch(&claims, path, PatchKind::Merge, &patch)).await;
 
     written
         .map(|claim| claim.metadata.resource_version)

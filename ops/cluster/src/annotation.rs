@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use controller_runtime::failure::is_not_found;
-use controller_runtime::{PatchKind, ResourceType, TypedWatcher, WatchSource, WatcherEvent};
+use controller_runtime::{ObjectPath, PatchKind, ResourceType, TypedWatcher, WatchSource, WatcherEvent};
 use json_tree::json;
 use k8s::k8s_openapi::api::core::v1::Node;
 
@@ -53,7 +53,7 @@ async fn write(client: &controller_runtime::Client, name: &str, key: &str, value
     let patch = json!({"metadata": {"annotations": {key: value}}});
 
     while let Err(error) = client
-        .patch(&resource, ("", name, ""), PatchKind::Merge, &patch)
+        .patch(&resource, ObjectPath::cluster(name), PatchKind::Merge, &patch)
         .await
         && !is_not_found(&error)
     {

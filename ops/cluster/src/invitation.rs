@@ -15,7 +15,7 @@ use std::time::Duration;
 use access::pki::{JoinToken, SigningLineages};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use controller_runtime::{Client, ObjectMetadata, PatchKind, ResourceType};
+use controller_runtime::{Client, ObjectMetadata, ObjectPath, PatchKind, ResourceType};
 use jiff::Timestamp;
 use json_tree::{Value, json};
 use k8s::k8s_openapi::api::core::v1::Secret;
@@ -141,7 +141,11 @@ impl InvitationIssuer {
         let secret = json!({"apiVersion": "v1", "kind": "Secret", "type": TYPE, "metadata": metadata, "stringData": data});
 
         let created = client
-            .create(&ResourceType::of::<Secret>(), (NAMESPACE, "", ""), &secret)
+            .create(
+                &ResourceType::of::<Secret>(),
+                ObjectPath::collection_in(NAMESPACE),
+                &secret,
+            )
             .await?
             .metadata;
 
@@ -255,7 +259,7 @@ impl InvitationIssuer {
         client
             .patch(
                 &ResourceType::of::<Secret>(),
-                (NAMESPACE, &name, ""),
+                ObjectPath::namespaced(NAMESPACE, &name),
                 PatchKind::Merge,
                 &patch,
             )

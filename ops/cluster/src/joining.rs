@@ -18,7 +18,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use command::failure::{Failure, FailureContext};
 use command::private_file::write_private;
-use controller_runtime::{ResourceType, TypedWatcher, WatchSource, WatcherEvent};
+use controller_runtime::{ObjectPath, ResourceType, TypedWatcher, WatchSource, WatcherEvent};
 use json_tree::{Value, json};
 use k8s::k8s_openapi::api::certificates::v1::CertificateSigningRequest;
 use k8s::k8s_openapi::api::core::v1::Node;
@@ -348,10 +348,10 @@ async fn answered(
     tree["status"]["conditions"] = json!([condition]);
     tree["apiVersion"] = "certificates.k8s.io/v1".into();
     tree["kind"] = "CertificateSigningRequest".into();
-    let place = ("", name, "approval");
+    let path = ObjectPath::cluster(name).subresource("approval");
 
     client
-        .update(&ResourceType::of::<CertificateSigningRequest>(), place, &tree)
+        .update(&ResourceType::of::<CertificateSigningRequest>(), path, &tree)
         .await
         .map(drop)
 }

@@ -14,7 +14,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use controller_runtime::{Client, DeleteOptions, ResourceType, WatchSource, client::Preconditions, failure};
+use controller_runtime::{
+    Client, DeleteOptions, ObjectPath, ResourceType, WatchSource, client::Preconditions, failure,
+};
 use json_tree::Value;
 use netproxy::views::{CacheGroup, UntypedObject};
 use raft_store::Store;
@@ -443,8 +445,12 @@ impl ManifestController {
         let object = record.config_map();
 
         let written = match record.version.is_empty() {
-            true => self.client.create(&CONFIG_MAPS, (NAMESPACE, "", ""), &object),
-            false => self.client.update(&CONFIG_MAPS, (NAMESPACE, &name, ""), &object),
+            true => self
+                .client
+                .create(&CONFIG_MAPS, ObjectPath::collection_in(NAMESPACE), &object),
+            false => self
+                .client
+                .update(&CONFIG_MAPS, ObjectPath::namespaced(NAMESPACE, &name), &object),
         };
 
         record.version = written.await?.metadata.resource_version;

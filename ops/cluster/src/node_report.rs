@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use controller_runtime::{Client, PatchKind};
+use controller_runtime::{Client, ObjectPath, PatchKind};
 use jiff::Timestamp;
 use json_tree::json;
 use netproxy::problems::{self, NetworkProblem};
@@ -169,7 +169,7 @@ async fn store(client: &Client, node: &str, text: &str) -> Result<(), kube::Erro
     let patch = json!({"metadata": {"annotations": {ANNOTATION: text}}});
 
     client
-        .patch(&NODES, ("", node, ""), PatchKind::Merge, &patch)
+        .patch(&NODES, ObjectPath::cluster(node), PatchKind::Merge, &patch)
         .await
         .map(drop)
 }

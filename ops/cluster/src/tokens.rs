@@ -12,7 +12,7 @@ use apiserver::signing::{SERVERS, ServerNames};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use command::failure::{Failure, FailureCode, FailureContext};
-use controller_runtime::{DeleteOptions, ObjectMetadata, PatchKind, ResourceType};
+use controller_runtime::{DeleteOptions, ObjectMetadata, ObjectPath, PatchKind, ResourceType};
 use jiff::{SignedDuration, Timestamp};
 use json_tree::json;
 use k8s::k8s_openapi::api::core::v1::{ConfigMap, Endpoints, Secret};
@@ -151,10 +151,10 @@ impl TokenAdmin {
             TokenLimits { expiration, uses },
         );
 
-        let place = (NAMESPACE, "", "");
+        let path = ObjectPath::collection_in(NAMESPACE);
 
         self.client
-            .create(&ResourceType::of::<Secret>(), place, &secret)
+            .create(&ResourceType::of::<Secret>(), path, &secret)
             .await
             .map_err(|error| refused("create the token", &error))?;
 
@@ -364,21 +364,28 @@ impl TokenAdmin {
 
         let secrets = ResourceType::of::<Secret>();
         let what = "replace the join token";
-        let created = self.client.create(&secrets, (NAMESPACE, "", ""), &agents).await;
+        let created = self
+            .client
+            .create(&secrets, ObjectPath::collection_in(NAMESPACE), &agents)
+            .await;
         created.map_err(|error| refused(what, &error))?;
         let secret = join_token::secret(&token, dir)?;
         let patch = json!({"data": secret["data"]});
-        let place = (join_token::NAMESPACE, join_token::NAME, "");
+        let path = ObjectPath::namespaced(join_token::NAMESPACE, join_token::NAME);
 
         let result = match self
             .client
-            .patch(&secrets, place, PatchKind::Merge, &patch)
+            .patch(&secrets, path, PatchKind::Merge, &patch)
             .await
             .map(drop)
         {
             Err(error) if controller_runtime::failure::is_not_found(&error) => self
                 .client
-                .create(&secrets, (join_token::NAMESPACE, "", ""), &secret)
+                .create(
+                    &secrets,
+                    ObjectPath::collection_in(join_token::NAMESPACE),
+                    &secret,
+                )
                 .await
                 .map(drop),
             result => result,
@@ -452,7 +459,12 @@ impl TokenAdmin {
 
             let broken = self
                 .client
-                .patch(&LEASES, (NAMESPACE, &name, ""), PatchKind::Merge, &patch)
+                .patch(
+                    &LEASES,
+                    ObjectPath::namespaced(NAMESPACE, &name),
+                    PatchKind::Merge,
+                    &patch,
+                )
                 .await;
 
             if let Some(error) = broken
@@ -468,7 +480,12 @@ impl TokenAdmin {
             let patch = json!({"data": {ACCEPTED: STANDARD.encode("false")}});
 
             self.client
-                .patch(&secrets, (NAMESPACE, &name, ""), PatchKind::Merge, &patch)
+                .patch(
+                    &secrets,
+                    ObjectPath::namespaced(NAMESPACE, &name),
+                    PatchKind::Merge,
+                    &patch,
+                )
                 .await
                 .map(drop)
         } else {

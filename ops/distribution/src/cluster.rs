@@ -11,7 +11,7 @@ use api_objects::directories;
 use api_objects::images::{PUSHED, SHARING, SIZE};
 use api_objects::tree::{list_at, str_at};
 use apiserver::{ApiServer, SETTINGS_NAME};
-use controller_runtime::{Client, ResourceType};
+use controller_runtime::{Client, ObjectPath, ResourceType};
 use json_tree::Value;
 use kontiki_backup::images::ImageKey;
 use kontiki_backup::schedule::CONFIG_MAP;
@@ -119,13 +119,20 @@ impl ClusterAccess {
         object["kind"] = resource.kind.to_string().into();
 
         let Some(revision) = revision else {
-            return Ok(self.client.submit(resource, (SYSTEM, "", ""), &object).await?);
+            return Ok(self
+                .client
+                .submit(resource, ObjectPath::collection_in(SYSTEM), &object)
+                .await?);
         };
 
         object["metadata"]["resourceVersion"] = revision.0.to_string().into();
 
         self.client
-            .update(resource, (SYSTEM, str_at(&object, "metadata.name"), ""), &object)
+            .update(
+                resource,
+                ObjectPath::namespaced(SYSTEM, str_at(&object, "metadata.name")),
+                &object,
+            )
             .await?;
 
         Ok(())

@@ -7,7 +7,9 @@ use std::time::Duration;
 use command::failure::{Failure, FailureCode, FailureContext, with_causes};
 use command::process::run;
 use controller_runtime::client::PartialObject;
-use controller_runtime::{Client, DeleteOptions, ObjectMetadata, PatchKind, ResourceType, failure};
+use controller_runtime::{
+    Client, DeleteOptions, ObjectMetadata, ObjectPath, PatchKind, ResourceType, failure,
+};
 use json_tree::json;
 use k8s::k8s_openapi::api::core::v1::{Node, Pod};
 use kontiki_cluster::administration::AdminAccess;
@@ -83,7 +85,11 @@ async fn evict(client: &Client, node: &str) -> Result<Vec<String>, Failure> {
                 json!({ "apiVersion": "policy/v1", "kind": "Eviction", "metadata": { "name": name } });
 
             let evicted = client
-                .create(&resource, (namespace, name, "eviction"), &eviction)
+                .create(
+                    &resource,
+                    ObjectPath::namespaced(namespace, name).subresource("eviction"),
+                    &eviction,
+                )
                 .await;
 
             match evicted {
@@ -118,7 +124,7 @@ async fn cordon(client: &Client, host: &HostLayout, is_closed: bool) -> Result<(
     client
         .patch(
             &ResourceType::of::<Node>(),
-            ("", &host.name, ""),
+            ObjectPath::cluster(&host.name),
             PatchKind::Merge,
             &patch,
         )

@@ -8,6 +8,7 @@ use clap::Args;
 use command::failure::{Failure, FailureCode, FailureContext as _};
 use command::process::run;
 use command::progress::ProgressReporter;
+use controller_runtime::ObjectPath;
 use jiff::SignedDuration;
 use json_tree::{Value, json};
 use kontiki_backup::folder::Backup;
@@ -215,7 +216,7 @@ pub(super) async fn set_interval(connection: &ConnectionFlags, interval: &str) -
     let applied = client
         .apply(
             &CONFIG_MAPS,
-            ("kube-system", SETTINGS_NAME),
+            ObjectPath::namespaced("kube-system", SETTINGS_NAME),
             "kontiki-backup",
             &object,
         )
@@ -330,7 +331,7 @@ pub(super) fn record_export(connection: &ConnectionFlags, file: &Path) {
         let client = connection.client()?;
         let applying = client.apply(
             &CONFIG_MAPS,
-            ("kube-system", keys::CONFIG_MAP),
+            ObjectPath::namespaced("kube-system", keys::CONFIG_MAP),
             "kontiki-backup",
             &object,
         );

@@ -10,7 +10,7 @@ use command::failure::{Failure, FailureCode};
 use command::process::signals;
 use command::progress::ProgressReporter;
 use controller_runtime::client::ResponseFuture;
-use controller_runtime::{Client, DeleteOptions, PatchKind, ResourceType, failure};
+use controller_runtime::{Client, DeleteOptions, ObjectPath, PatchKind, ResourceType, failure};
 use json_tree::{Value, json};
 use kontiki_backup::restore::JOURNAL_LABEL;
 use kontiki_volumes::operations::claims_of_each;
@@ -185,7 +185,7 @@ impl<'a> VolumeSession<'a> {
                 Box::pin(async {
                     match self
                         .client
-                        .create(&CONFIG_MAPS, (NAMESPACE, "", ""), &object)
+                        .create(&CONFIG_MAPS, ObjectPath::collection_in(NAMESPACE), &object)
                         .await
                     {
                         // The answer to an earlier request was lost.
@@ -224,8 +224,12 @@ impl<'a> VolumeSession<'a> {
             let name = format!("{OPERATION}{}", operation.id);
 
             let patching = || {
-                self.client
-                    .patch(&CONFIG_MAPS, (NAMESPACE, &name, ""), PatchKind::Merge, &patch)
+                self.client.patch(
+                    &CONFIG_MAPS,
+                    ObjectPath::namespaced(NAMESPACE, &name),
+                    PatchKind::Merge,
+                    &patch,
+                )
             };
 
             ask(
@@ -415,9 +419,12 @@ impl<'a> VolumeSession<'a> {
         for operation in operations.filter(|one| self.is_own_backup(one)) {
             let name = format!("{OPERATION}{}", operation.id);
 
-            let patching = self
-                .client
-                .patch(&CONFIG_MAPS, (NAMESPACE, &name, ""), PatchKind::Merge, &patch);
+            let patching = self.client.patch(
+                &CONFIG_MAPS,
+                ObjectPath::namespaced(NAMESPACE, &name),
+                PatchKind::Merge,
+                &patch,
+            );
 
             if timeout(SIGN_EVERY, patching).await.is_err() {
                 return;

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use controller_runtime::{ResourceType, failure};
+use controller_runtime::{ObjectPath, ResourceType, failure};
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared};
 use http::{HeaderValue, Request, Response, StatusCode, header};
@@ -83,8 +83,11 @@ impl AccountClientBuilder {
         });
 
         let ask = || {
-            self.own
-                .create_whole(&resource, (NAMESPACE, &name, "token"), &request)
+            self.own.create_whole(
+                &resource,
+                ObjectPath::namespaced(NAMESPACE, &name).subresource("token"),
+                &request,
+            )
         };
 
         let answer = match ask().await {
@@ -92,7 +95,11 @@ impl AccountClientBuilder {
                 let account =
                     json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": name}});
 
-                match self.own.create(&resource, (NAMESPACE, "", ""), &account).await {
+                match self
+                    .own
+                    .create(&resource, ObjectPath::collection_in(NAMESPACE), &account)
+                    .await
+                {
                     Err(error) if !failure::is_already_exists(&error) => Err(error),
                     _ => ask().await,
                 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api_objects::tree::{list_at, str_at};
-use controller_runtime::{Action, ObjectKey, PatchKind, Reconcile};
+use controller_runtime::{Action, ObjectKey, ObjectPath, PatchKind, Reconcile};
 use jiff::Timestamp;
 use json_tree::{Value, json};
 
@@ -68,7 +68,7 @@ impl Reconcile for TaintProgressController {
                 .client
                 .patch(
                     &TAINT_RULES,
-                    ("", &key.name, "status"),
+                    ObjectPath::cluster(&key.name).status(),
                     PatchKind::Strategic,
                     &patch,
                 )

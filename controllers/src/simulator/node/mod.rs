@@ -5,7 +5,7 @@ pub(super) mod plan;
 use std::sync::Arc;
 
 use api_objects::directories::UNUSED;
-use controller_runtime::{Action, Cache, Client, ObjectKey, PatchKind, Reconcile, WorkQueue};
+use controller_runtime::{Action, Cache, Client, ObjectKey, ObjectPath, PatchKind, Reconcile, WorkQueue};
 use json_tree::json;
 
 use super::WORKERS;
@@ -59,7 +59,12 @@ impl Reconcile for SimulatedNodeController {
         };
 
         self.client
-            .patch(&resources::NODES, ("", &key.name, part), PatchKind::Merge, &patch)
+            .patch(
+                &resources::NODES,
+                ObjectPath::cluster(&key.name).subresource(part),
+                PatchKind::Merge,
+                &patch,
+            )
             .await?;
 
         Ok(Action::AwaitChange)

@@ -10,7 +10,8 @@ use std::time::Duration;
 
 use api_objects::tree::bool_at;
 use controller_runtime::{
-    Action, Cache, Client, DeleteOptions, ObjectKey, PatchKind, Reconcile, WatchSource, WorkQueue, failure,
+    Action, Cache, Client, DeleteOptions, ObjectKey, ObjectPath, PatchKind, Reconcile, WatchSource,
+    WorkQueue, failure,
 };
 use json_tree::json;
 use parking_lot::Mutex;
@@ -126,7 +127,7 @@ impl Reconcile for SimulatedPodController {
                 self.client
                     .patch(
                         &resources::PODS,
-                        (namespace, name, "status"),
+                        ObjectPath::namespaced(namespace, name).status(),
                         PatchKind::Merge,
                         &patch,
                     )

@@ -127,7 +127,7 @@ async fn write_admissions(client: &Client) -> Result<Option<kube::Error>, kube::
 
     for (key, value) in admissions(&served) {
         let patch = json!({"metadata": {"annotations": {SHARED_WITH: value}}});
-        let target = (key.namespace.as_str(), key.name.as_str(), "status");
+        let target = key.path().status();
         let written = client.patch(&resource, target, PatchKind::Merge, &patch).await;
         failed = failed.or(written.err().filter(|error| !failure::is_not_found(error)));
     }

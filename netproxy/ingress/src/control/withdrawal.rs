@@ -3,7 +3,7 @@
 //! The managed fields show which controller has written the addresses. Those of another controller are never removed.
 
 use controller_runtime::{
-    Client, EventRecorder, EventType, ObjectMetadata, ObjectReference, PatchKind, failure,
+    Client, EventRecorder, EventType, ObjectMetadata, ObjectPath, ObjectReference, PatchKind, failure,
 };
 use jiff::Timestamp;
 use json_tree::{Value, json};
@@ -53,12 +53,7 @@ pub async fn withdraw(
     patch["metadata"]["resourceVersion"] = object["metadata"]["resourceVersion"].clone();
 
     client
-        .patch(
-            &resource,
-            (&metadata.namespace, &metadata.name, "status"),
-            PatchKind::Merge,
-            &patch,
-        )
+        .patch(&resource, metadata.path().status(), PatchKind::Merge, &patch)
         .await?;
 
     let message = format!(
@@ -150,7 +145,7 @@ async fn unmark(client: &Client, ingress: &Value) -> Result<(), kube::Error> {
 
     let version = text(&metadata["resourceVersion"]);
     let patch = json!({"metadata": {"resourceVersion": version, "annotations": {NOT_SERVED_SINCE: null}}});
-    let target = (text(&metadata["namespace"]), text(&metadata["name"]), "status");
+    let target = ObjectPath::namespaced(text(&metadata["namespace"]), text(&metadata["name"])).status();
 
     client
         .patch(

@@ -1,6 +1,6 @@
 //! Writes what a plan asks for, where it differs from what exists.
 
-use controller_runtime::{Client, DeleteOptions, ObjectKey, PatchKind, ResourceType, failure};
+use controller_runtime::{Client, DeleteOptions, ObjectKey, ObjectPath, PatchKind, ResourceType, failure};
 use json_tree::{Value, json};
 use netproxy::model::{BALANCER_CONDITION, INGRESS_NAMESPACE, SHARED_PROTOCOL};
 use netproxy::views::{NAMESPACES, SERVICES, SLICES, UntypedObject, items};
@@ -176,12 +176,7 @@ impl PlanWriter<'_> {
             json!({"metadata": {"resourceVersion": metadata.resource_version}, "status": plan.status});
 
         self.client
-            .patch(
-                resource,
-                (&metadata.namespace, &metadata.name, "status"),
-                PatchKind::Merge,
-                &patch,
-            )
+            .patch(resource, metadata.path().status(), PatchKind::Merge, &patch)
             .await
             .map(drop)
     }
@@ -220,7 +215,12 @@ impl PlanWriter<'_> {
         object["metadata"]["name"] = name.into();
 
         self.client
-            .apply(resource, (INGRESS_NAMESPACE, name), "kontiki-ingress", &object)
+            .apply(
+                resource,
+                ObjectPath::namespaced(INGRESS_NAMESPACE, name),
+                "kontiki-ingress",
+                &object,
+            )
             .await
             .map(drop)
     }

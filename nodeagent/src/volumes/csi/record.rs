@@ -6,6 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use ::controller_runtime::{PatchKind, ResourceType};
+use controller_runtime::ObjectPath;
 use json_tree::json;
 use k8s_openapi::api::core::v1::Node;
 use proto::plugins::Unmount;
@@ -114,7 +115,7 @@ pub fn in_use(shared: &AgentContext) -> Result<Vec<String>, StateError> {
 pub async fn report(shared: &AgentContext) -> Result<(), VolumeError> {
     let _guard = shared.locks.lock("volumesInUse").await;
     let used = in_use(shared)?;
-    let place = ("", shared.options.node_name.as_str(), "status");
+    let path = ObjectPath::cluster(&shared.options.node_name).status();
     let patch = json!({ "status": { "volumesInUse": used } });
 
     let written = within(
@@ -122,7 +123,7 @@ pub async fn report(shared: &AgentContext) -> Result<(), VolumeError> {
         shared
             .objects
             .client()
-            .patch(&ResourceType::of::<Node>(), place, PatchKind::Merge, &patch),
+            .patch(&ResourceType::of::<Node>(), path, PatchKind::Merge, &patch),
     )
     .await;
 

@@ -8,6 +8,7 @@ use ::controller_runtime::{PatchKind, ResourceType, failure};
 use api_objects::datasets::Dataset;
 use api_objects::directories::{self as rules, KEPT, ROOT};
 use api_objects::kept;
+use controller_runtime::ObjectPath;
 use json_tree::{Value, json};
 use k8s_openapi::api::core::v1::{Node, PersistentVolume};
 
@@ -218,12 +219,12 @@ fn in_order_of_listing(root: VolumeRoot<'_>) -> io::Result<Vec<(DeletedVolume, S
 
 /// Changes the metadata of the Node object.
 pub async fn patch_node(shared: &AgentContext, metadata: Value) -> io::Result<()> {
-    let place = ("", shared.options.node_name.as_str(), "");
+    let path = ObjectPath::cluster(&shared.options.node_name);
     let patch = json!({ "metadata": metadata });
     let client = shared.objects.client();
     let nodes = ResourceType::of::<Node>();
 
-    match within(SHORT, client.patch(&nodes, place, PatchKind::Merge, &patch)).await {
+    match within(SHORT, client.patch(&nodes, path, PatchKind::Merge, &patch)).await {
         // The watch delivers the newer object.
         Err(error) if failure::is_conflict(&error) || failure::is_not_found(&error) => Ok(()),
         result => result.map(drop).map_err(io::Error::other),

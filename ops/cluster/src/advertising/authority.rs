@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use controller_runtime::{Client, PatchKind, ResourceType, failure};
+use controller_runtime::{Client, ObjectPath, PatchKind, ResourceType, failure};
 use json_tree::{Value, json};
 use k8s::k8s_openapi::api::core::v1::ConfigMap;
 
@@ -45,7 +45,7 @@ async fn correct(client: &Client, pem: &str) -> Result<(), kube::Error> {
             client
                 .patch(
                     &maps,
-                    ("kube-public", "cluster-info", ""),
+                    ObjectPath::namespaced("kube-public", "cluster-info"),
                     PatchKind::Merge,
                     &patch,
                 )
@@ -58,7 +58,12 @@ async fn correct(client: &Client, pem: &str) -> Result<(), kube::Error> {
     let patch = json!({"metadata": version(&nodes), "data": {AUTHORITY: pem}});
 
     client
-        .patch(&maps, ("kube-system", CONFIG_MAP, ""), PatchKind::Merge, &patch)
+        .patch(
+            &maps,
+            ObjectPath::namespaced("kube-system", CONFIG_MAP),
+            PatchKind::Merge,
+            &patch,
+        )
         .await
         .map(drop)
 }

@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use apiserver::signing::HOST_KEY;
-use controller_runtime::{PatchKind, ResourceType, failure};
+use controller_runtime::{ObjectPath, PatchKind, ResourceType, failure};
 use futures::StreamExt as _;
 use json_tree::{Value, json};
 use k8s::k8s_openapi::api::core::v1::{ConfigMap, Node};
@@ -108,7 +108,12 @@ async fn correct_cluster_info(
 
     let patch = json!({"metadata": {"resourceVersion": info["metadata"]["resourceVersion"]}, "data": {"kubeconfig": text}});
 
-    api.patch(&resource, (namespace, name, ""), PatchKind::Merge, &patch)
-        .await
-        .map(drop)
+    api.patch(
+        &resource,
+        ObjectPath::namespaced(namespace, name),
+        PatchKind::Merge,
+        &patch,
+    )
+    .await
+    .map(drop)
 }

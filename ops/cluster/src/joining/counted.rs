@@ -9,7 +9,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use controller_runtime::{Client, DeleteOptions, ObjectMetadata, ResourceType, failure};
+use controller_runtime::{Client, DeleteOptions, ObjectMetadata, ObjectPath, ResourceType, failure};
 use jiff::Timestamp;
 use json_tree::{Value, json};
 use k8s::k8s_openapi::api::certificates::v1::CertificateSigningRequest;
@@ -120,10 +120,10 @@ pub(crate) async fn write_lease(
     lease["metadata"]["name"] = name.into();
 
     let written = match read {
-        None => client.create(&LEASES, (NAMESPACE, "", ""), &lease),
+        None => client.create(&LEASES, ObjectPath::collection_in(NAMESPACE), &lease),
         Some(read) => {
             lease["metadata"]["resourceVersion"] = json!(read.resource_version);
-            client.update(&LEASES, (NAMESPACE, name, ""), &lease)
+            client.update(&LEASES, ObjectPath::namespaced(NAMESPACE, name), &lease)
         }
     };
 
@@ -196,7 +196,9 @@ pub(super) async fn answer(
         secret["data"][USED_BY] = STANDARD.encode(nodes).into();
 
         // The update contains the version of the Secret, so that no other change is lost.
-        client.update(&secrets, (NAMESPACE, &place, ""), &secret).await?;
+        client
+            .update(&secrets, ObjectPath::namespaced(NAMESPACE, &place), &secret)
+            .await?;
     }
 
     answered(

@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use apiserver::signing::{SERVERS, ServerNames};
-use controller_runtime::{Client, PatchKind, ResourceType, TypedWatcher, WatchSource, WatcherEvent, failure};
+use controller_runtime::{
+    Client, ObjectPath, PatchKind, ResourceType, TypedWatcher, WatchSource, WatcherEvent, failure,
+};
 use json_tree::{Map, Value, json};
 use k8s::k8s_openapi::api::core::v1::{ConfigMap, Endpoints};
 use raft_store::{MemberId, Store};
@@ -196,11 +198,16 @@ async fn write(
         Some(_) => {
             let annotations = Map::from_iter(mark.map(|mark| (HAD_THREE.to_owned(), mark)));
             let patch = json!({"metadata": {"annotations": annotations, "labels": labels}, "data": data});
-            client.patch(&resource, (NAMESPACE, SERVERS, ""), PatchKind::Merge, &patch)
+            client.patch(
+                &resource,
+                ObjectPath::namespaced(NAMESPACE, SERVERS),
+                PatchKind::Merge,
+                &patch,
+            )
         }
         None => client.create(
             &resource,
-            (NAMESPACE, "", ""),
+            ObjectPath::collection_in(NAMESPACE),
             &json!({"metadata": {"name": SERVERS}, "data": data}),
         ),
     };

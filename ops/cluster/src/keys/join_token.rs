@@ -8,7 +8,7 @@ use access::seal::{AssociatedData, Keyring, OsRandom};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use command::failure::{Failure, FailureContext};
-use controller_runtime::{PatchKind, ResourceType};
+use controller_runtime::{ObjectPath, PatchKind, ResourceType};
 use json_tree::{Value, json};
 use k8s::k8s_openapi::api::core::v1::Secret;
 
@@ -62,7 +62,12 @@ pub async fn reseal(client: &controller_runtime::Client, keyring: &Keyring) -> R
     let patch = json!({"metadata": {"resourceVersion": secret.metadata.resource_version}, "data": data});
 
     client
-        .patch(&secrets, (NAMESPACE, NAME, ""), PatchKind::Merge, &patch)
+        .patch(
+            &secrets,
+            ObjectPath::namespaced(NAMESPACE, NAME),
+            PatchKind::Merge,
+            &patch,
+        )
         .await
         .map(drop)
         .step(WHAT)

@@ -18,7 +18,7 @@ use access::seal::{AssociatedData, Keyring, OsRandom};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use command::failure::{Failure, FailureCode, FailureContext};
-use controller_runtime::{Client, PatchKind, ResourceType, panics};
+use controller_runtime::{Client, ObjectPath, PatchKind, ResourceType, panics};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
 use json_tree::json;
@@ -303,7 +303,12 @@ impl ServerKeys {
             let patch = json!({"data": {name: offer.step()}});
 
             client
-                .patch(&CONFIG_MAPS, (NAMESPACE, NAME, ""), PatchKind::Merge, &patch)
+                .patch(
+                    &CONFIG_MAPS,
+                    ObjectPath::namespaced(NAMESPACE, NAME),
+                    PatchKind::Merge,
+                    &patch,
+                )
                 .await
                 .step("cannot confirm the key")?;
         }
@@ -397,7 +402,12 @@ impl ServerKeys {
         };
 
         client
-            .apply(&CONFIG_MAPS, (NAMESPACE, NAME), "kontiki", &object)
+            .apply(
+                &CONFIG_MAPS,
+                ObjectPath::namespaced(NAMESPACE, NAME),
+                "kontiki",
+                &object,
+            )
             .await
             .map_err(unavailable)?;
 
@@ -406,7 +416,12 @@ impl ServerKeys {
         let patch = json!({"metadata": {"resourceVersion": revision}, "data": {"state": "current"}});
 
         client
-            .patch(&CONFIG_MAPS, (NAMESPACE, NAME, ""), PatchKind::Merge, &patch)
+            .patch(
+                &CONFIG_MAPS,
+                ObjectPath::namespaced(NAMESPACE, NAME),
+                PatchKind::Merge,
+                &patch,
+            )
             .await
             .map_err(unavailable)?;
 

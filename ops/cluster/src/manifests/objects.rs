@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use controller_runtime::client::Preconditions;
 use controller_runtime::failure::{is_not_found, message};
-use controller_runtime::{Client, DeleteOptions, ObjectMetadata, PatchKind, ResourceType};
+use controller_runtime::{Client, DeleteOptions, ObjectMetadata, ObjectPath, PatchKind, ResourceType};
 use json_tree::{Value, json};
 use netproxy::views::{items, text};
 
@@ -77,7 +77,12 @@ impl ManifestApplier {
 
         let applied = self
             .client
-            .apply(resource, (&id.namespace, &id.name), MANAGER, &object)
+            .apply(
+                resource,
+                ObjectPath::namespaced(&id.namespace, &id.name),
+                MANAGER,
+                &object,
+            )
             .await;
 
         applied.map(drop).map_err(ObjectError::Api)
@@ -95,7 +100,12 @@ impl ManifestApplier {
 
         let patched = self
             .client
-            .patch(resource, (&id.namespace, &id.name, ""), PatchKind::Merge, &patch)
+            .patch(
+                resource,
+                ObjectPath::namespaced(&id.namespace, &id.name),
+                PatchKind::Merge,
+                &patch,
+            )
             .await;
 
         patched.map(drop).map_err(ObjectError::Api)

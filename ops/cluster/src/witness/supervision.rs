@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use apiserver::signing::SERVERS;
 use command::failure::{Failure, FailureCode, FailureContext};
-use controller_runtime::{Client, PatchKind, ResourceType};
+use controller_runtime::{Client, ObjectPath, PatchKind, ResourceType};
 use futures::future::{BoxFuture, join_all};
 use json_tree::json;
 use k8s::k8s_openapi::api::core::v1::ConfigMap;
@@ -165,8 +165,8 @@ impl WitnessSupervisor {
 
         let patch = json!({"data": {id: json!({"host": name}).to_string()}});
         let maps = ResourceType::of::<ConfigMap>();
-        let place = ("kube-system", SERVERS, "");
-        let patched = self.client.patch(&maps, place, PatchKind::Merge, &patch).await;
+        let path = ObjectPath::namespaced("kube-system", SERVERS);
+        let patched = self.client.patch(&maps, path, PatchKind::Merge, &patch).await;
         patched.map(drop).step("cannot publish the name of the witness")
     }
 }

@@ -7,7 +7,9 @@ use std::time::Duration;
 use access::pki::{IssuedCertificate, certificates, is_endorsed, is_signed_by, subject_name, trusting};
 use command::failure::{Failure, FailureContext};
 use command::private_file::write_private;
-use controller_runtime::{Client, PatchKind, ResourceType, TypedWatcher, WatchSource, WatcherEvent};
+use controller_runtime::{
+    Client, ObjectPath, PatchKind, ResourceType, TypedWatcher, WatchSource, WatcherEvent,
+};
 use jiff::Timestamp;
 use json_tree::json;
 use k8s::k8s_openapi::api::core::v1::{ConfigMap, Node};
@@ -137,7 +139,7 @@ impl TrustedAuthorities {
                 let patched = client
                     .patch(
                         &ResourceType::of::<Node>(),
-                        ("", node, ""),
+                        ObjectPath::cluster(node),
                         PatchKind::Merge,
                         &patch,
                     )

@@ -13,7 +13,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use command::failure::Failure;
 use command::private_file::write_private;
-use controller_runtime::ResourceType;
+use controller_runtime::{ObjectPath, ResourceType};
 use jiff::Timestamp;
 use json_tree::{Value, json};
 use k8s::k8s_openapi::api::certificates::v1::CertificateSigningRequest;
@@ -205,7 +205,7 @@ async fn signed(
         },
     });
 
-    let created = client.create(&resource, ("", "", ""), &object).await?;
+    let created = client.create(&resource, ObjectPath::COLLECTION, &object).await?;
 
     loop {
         let found: Value = client.get(&resource, "", &created.metadata.name).await?;

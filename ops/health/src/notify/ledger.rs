@@ -5,7 +5,7 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use controller_runtime::{Client, ResourceType};
+use controller_runtime::{Client, ObjectPath, ResourceType};
 use json_tree::{Value, json};
 use netproxy::views::text;
 use raft_store::{Key, View};
@@ -61,9 +61,9 @@ pub(super) async fn write(
     let writing = match revision {
         Some(revision) => {
             object["metadata"]["resourceVersion"] = json!(revision.to_string());
-            client.update(&MAPS, ("kube-system", name, ""), &object)
+            client.update(&MAPS, ObjectPath::namespaced("kube-system", name), &object)
         }
-        None => client.create(&MAPS, ("kube-system", "", ""), &object),
+        None => client.create(&MAPS, ObjectPath::collection_in("kube-system"), &object),
     };
 
     let written = tokio::time::timeout(WRITE_MAX, writing)

@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use command::failure::Failure;
-use controller_runtime::{Client, DeleteOptions, ResourceType, failure};
+use controller_runtime::{Client, DeleteOptions, ObjectPath, ResourceType, failure};
 use jiff::{SignedDuration, Timestamp};
 use json_tree::{Value, json};
 use netproxy::views::{items, text};
@@ -72,7 +72,7 @@ pub(super) async fn run(
     // It is not interrupted, so that the deletion cannot overtake it.
     let result = match request(
         "cannot create a namespace",
-        client.create_whole(&NAMESPACES, ("", "", ""), &object),
+        client.create_whole(&NAMESPACES, ObjectPath::COLLECTION, &object),
     )
     .await
     {
@@ -202,7 +202,7 @@ impl ProbeGroup<'_> {
         request(
             &what,
             self.client
-                .create_whole(resource, (&self.namespace, "", ""), &object),
+                .create_whole(resource, ObjectPath::collection_in(&self.namespace), &object),
         )
         .await
     }

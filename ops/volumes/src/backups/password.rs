@@ -9,7 +9,7 @@ use api_objects::volume_backups::{SECRET, VolumeBackupStatus};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use command::failure::{Failure, FailureCode, FailureContext as _};
-use controller_runtime::{Client, ResourceType, failure};
+use controller_runtime::{Client, ObjectPath, ResourceType, failure};
 use json_tree::{Value, json};
 use kontiki_backup::digits::hexadecimal;
 use kontiki_backup::images;
@@ -67,7 +67,10 @@ impl RepositoryPassword {
             let data = json!({"password": STANDARD.encode(hexadecimal(&random))});
             let secret = json!({"metadata": {"name": SECRET}, "immutable": true, "data": data});
 
-            match client.create(&SECRETS, (NAMESPACE, "", ""), &secret).await {
+            match client
+                .create(&SECRETS, ObjectPath::collection_in(NAMESPACE), &secret)
+                .await
+            {
                 Err(error) if failure::is_already_exists(&error) => {}
                 created => drop(created.step(&format!("cannot create the Secret {NAMESPACE}/{SECRET}"))?),
             }

@@ -5,7 +5,7 @@
 
 use api_objects::volume_backups::{STATUS, VolumeBackupStatus};
 use command::failure::{Failure, FailureContext as _};
-use controller_runtime::{EventType, PatchKind, failure};
+use controller_runtime::{EventType, ObjectPath, PatchKind, failure};
 use json_tree::json;
 
 use crate::context::VolumeOpsContext;
@@ -68,7 +68,12 @@ async fn attempt(
 
         match context
             .client
-            .patch(&PERSISTENT_VOLUMES, ("", &now.name, ""), PatchKind::Merge, &patch)
+            .patch(
+                &PERSISTENT_VOLUMES,
+                ObjectPath::cluster(&now.name),
+                PatchKind::Merge,
+                &patch,
+            )
             .await
         {
             Err(error) if failure::is_conflict(&error) && attempts < ATTEMPTS_MAX => continue,

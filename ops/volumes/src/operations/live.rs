@@ -11,7 +11,7 @@ use api_objects::datasets::OPERATION;
 use api_objects::ids::VolumeName;
 use api_objects::tree::set;
 use command::failure::{Failure, FailureCode, FailureContext as _};
-use controller_runtime::{DeleteOptions, ResourceType, failure};
+use controller_runtime::{DeleteOptions, ObjectPath, ResourceType, failure};
 use jiff::Timestamp;
 use json_tree::Value;
 use raft_store::{
@@ -235,7 +235,10 @@ impl OperationEnv for LiveOperationEnv {
         Box::pin(async move {
             let namespace = objects::namespace(&pod);
             let name = objects::name(&pod);
-            let creating = self.context.client.create(&PODS, (namespace, "", ""), &pod);
+            let creating = self
+                .context
+                .client
+                .create(&PODS, ObjectPath::collection_in(namespace), &pod);
 
             request(
                 format!("cannot create the pod {namespace}/{name}"),

@@ -13,7 +13,7 @@ use access::seal::{AssociatedData, OsRandom};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use command::failure::{Failure, FailureCode, FailureContext};
-use controller_runtime::{Client, PatchKind};
+use controller_runtime::{Client, ObjectPath, PatchKind};
 use jiff::Timestamp;
 use json_tree::{Value, json};
 use kontiki_backup::keys::{is_backup_key, may_have_plain_backups};
@@ -121,7 +121,12 @@ impl ServerKeys {
         let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": NAME}, "data": {"order": order}});
 
         client
-            .apply(&CONFIG_MAPS, (NAMESPACE, NAME), "kontiki", &object)
+            .apply(
+                &CONFIG_MAPS,
+                ObjectPath::namespaced(NAMESPACE, NAME),
+                "kontiki",
+                &object,
+            )
             .await
             .map_err(unavailable)?;
 
@@ -410,7 +415,12 @@ async fn reply(client: &Client, server: MemberId, answer: ServerKeyNeeds) -> Res
     let patch = json!({"data": {format!("server-{server}"): json!(answer).to_string()}});
 
     client
-        .patch(&CONFIG_MAPS, (NAMESPACE, NAME, ""), PatchKind::Merge, &patch)
+        .patch(
+            &CONFIG_MAPS,
+            ObjectPath::namespaced(NAMESPACE, NAME),
+            PatchKind::Merge,
+            &patch,
+        )
         .await
         .map(drop)
         .map_err(unavailable)

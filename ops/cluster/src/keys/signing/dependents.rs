@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use access::credential_uses::CredentialUse;
 use access::pki::KeyLineage;
 use access::tokens::TokenSigningKey;
-use controller_runtime::{Client, ResourceType};
+use controller_runtime::{Client, ObjectPath, ResourceType};
 use jiff::{SignedDuration, Timestamp};
 use k8s::k8s_openapi::api::core::v1::{ConfigMap, Node, Pod, Secret};
 use serde::de::DeserializeOwned;
@@ -232,7 +232,7 @@ where
         items: Vec<K>,
     }
 
-    let path = ResourceType::of::<K>().path("", "", "");
+    let path = ResourceType::of::<K>().path(ObjectPath::COLLECTION);
     let mut next = String::new();
     let encoded = |text: &str| percent::encode(text, percent::EVERYTHING);
 

@@ -4,7 +4,7 @@
 use access::pki::SigningLineages;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use controller_runtime::{Client, PatchKind, ResourceType, failure};
+use controller_runtime::{Client, ObjectPath, PatchKind, ResourceType, failure};
 use json_tree::{Value, json};
 use k8s::k8s_openapi::api::core::v1::{ConfigMap, Secret};
 
@@ -74,7 +74,7 @@ async fn set(
     client
         .patch(
             resource,
-            (namespace, name, ""),
+            ObjectPath::namespaced(namespace, name),
             PatchKind::Merge,
             &json!({"data": wanted}),
         )

@@ -18,7 +18,7 @@ use access::seal::{AssociatedData, Keyring, OsRandom};
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use command::failure::{Failure, FailureCode};
-use controller_runtime::{Client, PatchKind, ResourceType, failure};
+use controller_runtime::{Client, ObjectPath, PatchKind, ResourceType, failure};
 use jiff::Timestamp;
 use json_tree::{Value, json};
 use k8s::k8s_openapi::api::core::v1::ConfigMap;
@@ -178,8 +178,16 @@ impl RotationRecord {
         let maps = ResourceType::of::<ConfigMap>();
 
         let written = match self.version {
-            Some(_) => client.update(&maps, (NAMESPACE, NAME, ""), &object).await,
-            None => client.create(&maps, (NAMESPACE, "", ""), &object).await,
+            Some(_) => {
+                client
+                    .update(&maps, ObjectPath::namespaced(NAMESPACE, NAME), &object)
+                    .await
+            }
+            None => {
+                client
+                    .create(&maps, ObjectPath::collection_in(NAMESPACE), &object)
+                    .await
+            }
         };
 
         match written {
@@ -356,7 +364,12 @@ async fn patch(client: &Client, data: Value) -> Result<(), Failure> {
     let patch = json!({"data": data});
 
     let patched = client
-        .patch(&maps, (NAMESPACE, NAME, ""), PatchKind::Merge, &patch)
+        .patch(
+            &maps,
+            ObjectPath::namespaced(NAMESPACE, NAME),
+            PatchKind::Merge,
+            &patch,
+        )
         .await;
 
     patched.map(drop).map_err(|error| unavailable(&error))

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
+use controller_runtime::ObjectPath;
 use futures::future::join_all;
 use http_body_util::{BodyExt as _, Limited};
 use json_tree::Value;
@@ -147,8 +148,8 @@ enum ProbeError {
 }
 
 async fn ask(client: &kube::Client, node: &str) -> Result<(), ProbeError> {
-    let request =
-        http::Request::get(NODES.path("", node, "proxy") + "/healthz").body(kube::client::Body::empty());
+    let request = http::Request::get(NODES.path(ObjectPath::cluster(node).subresource("proxy")) + "/healthz")
+        .body(kube::client::Body::empty());
 
     let response = client.send(request.map_err(ProbeError::Build)?).await;
     let (head, body) = response.map_err(ProbeError::Send)?.into_parts();

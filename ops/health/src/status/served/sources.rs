@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use access::seal::Keyring;
-use controller_runtime::{ObjectKey, ResourceType};
+use controller_runtime::{ObjectKey, ObjectPath, ResourceType};
 use jiff::{SignedDuration, Timestamp};
 use json_tree::Value;
 use netproxy::views::{NODES, SERVICES, SLICES, UntypedObject, items, text};
@@ -381,7 +381,10 @@ impl CheckSources {
             return Ok(entry.and_then(|entry| self.single_objects.read(&key.namespace, &entry.object)));
         }
 
-        match self.read(resource, resource.path("", &key.name, "")).await {
+        match self
+            .read(resource, resource.path(ObjectPath::cluster(&key.name)))
+            .await
+        {
             Err(gap) if gap.is_not_found() => Ok(None),
             read => read.map(Some),
         }
@@ -439,8 +442,11 @@ impl CheckSources {
                 ..resource.clone()
             };
 
-            self.read::<IgnoredAny>(resource, scoped.path(&key.namespace, &key.name, ""))
-                .await?;
+            self.read::<IgnoredAny>(
+                resource,
+                scoped.path(ObjectPath::namespaced(&key.namespace, &key.name)),
+            )
+            .await?;
         }
 
         self.try_first(resource).await
@@ -448,7 +454,7 @@ impl CheckSources {
 
     /// Requests a list of at most one object, only to learn whether the API can serve this resource.
     pub(super) async fn try_first(&self, resource: &ResourceType) -> Result<(), CheckError> {
-        self.read::<IgnoredAny>(resource, resource.path("", "", "") + "?limit=1")
+        self.read::<IgnoredAny>(resource, resource.path(ObjectPath::COLLECTION) + "?limit=1")
             .await
             .map(drop)
     }
@@ -484,7 +490,7 @@ impl CheckSources {
                 ("fieldSelector", fields),
                 ("continue", &resume),
             ];
-            let path = apiserver::RemoteApiClient::target(&resource.path("", "", ""), &query);
+            let path = apiserver::RemoteApiClient::target(&resource.path(ObjectPath::COLLECTION), &query);
 
             let page: ObjectPage<T> = match self.read(resource, path).await {
                 Err(gap) if gap.is_not_found() => return Ok(Vec::new()),

@@ -9,7 +9,7 @@ use std::time::Duration;
 use api_objects::provisioning::FILLED_BY;
 use api_objects::tree::{remove, str_at};
 use command::failure::{Failure, FailureCode};
-use controller_runtime::{Client, DeleteOptions, PatchKind, ResourceType, failure};
+use controller_runtime::{Client, DeleteOptions, ObjectPath, PatchKind, ResourceType, failure};
 use json_tree::{Value, json};
 use kontiki_backup::restore::{RequestedData, RestoreReport, ServerRestoreRequest};
 use kontiki_backup::selection::RestoredClaim;
@@ -188,11 +188,7 @@ impl<'a> ClaimPreparation<'a> {
     }
 
     async fn enlarge(&self, claim: &Value, size: &str) -> Result<(), Failure> {
-        let path = (
-            self.request.namespace.as_str(),
-            str_at(claim, "metadata.name"),
-            "",
-        );
+        let path = ObjectPath::namespaced(&self.request.namespace, str_at(claim, "metadata.name"));
         let uid = str_at(claim, "metadata.uid");
         let patch = json!({"metadata": {"uid": uid}, "spec": {"resources": {"requests": {"storage": size}}}});
         ask(
@@ -201,7 +197,7 @@ impl<'a> ClaimPreparation<'a> {
         )
         .await?;
 
-        let path = PERSISTENT_VOLUMES.path("", str_at(claim, "spec.volumeName"), "");
+        let path = PERSISTENT_VOLUMES.path(ObjectPath::cluster(str_at(claim, "spec.volumeName")));
         let began = Instant::now();
 
         while began.elapsed() < ENLARGEMENT_WAIT {
@@ -236,7 +232,8 @@ impl<'a> ClaimPreparation<'a> {
         let what = format!("cannot create the claim {namespace}/{}", model.name);
         let created = ask(
             &what,
-            self.client.create_whole(&CLAIM, (namespace, "", ""), &claim),
+            self.client
+                .create_whole(&CLAIM, ObjectPath::collection_in(namespace), &claim),
         )
         .await?;
         Ok(str_at(&created, "metadata.uid").to_owned())
