@@ -378,7 +378,7 @@ impl DeploymentController {
                 }
             }
             DeploymentAction::Update { name, tree, event } => {
-                let path = ObjectPath::namespaced(&key.namespace, &name);
+                let path = ObjectPath::namespaced(&key.namespace, name);
                 let written = self.client.update(sets, path, tree).await?;
 
                 (written, event)
