@@ -48,7 +48,7 @@ use std::path::{Path, PathBuf};
 /// The crates of this workspace that each crate may depend on. The missing entries are what the table is for: controllers,
 /// nodeagent and netproxy are ordinary clients of the API, and the state machine `mvcc` does not depend on the log. Only
 /// the binary depends on `ops/local` and `ops/migrate`, and no component depends on a crate in `ops/`.
-const EDGES: [(&str, &[&str]); 48] = [
+const EDGES: [(&str, &[&str]); 49] = [
     ("proto", &[]),
     ("lib/allocator", &[]),
     ("lib/api-objects", &["json-tree", "values"]),
@@ -63,6 +63,7 @@ const EDGES: [(&str, &[&str]); 48] = [
     ("lib/listener", &["tasks"]),
     ("lib/restore-plan", &["api-objects", "json-tree", "values"]),
     ("lib/tasks", &[]),
+    ("lib/text-file", &[]),
     ("lib/values", &["json-tree"]),
     ("lib/volume-data", &["api-objects", "tasks"]),
     ("raft-store/mvcc", &["proto"]),
@@ -101,7 +102,7 @@ const EDGES: [(&str, &[&str]); 48] = [
     ),
     (
         "apiserver/access",
-        &["cel-k8s", "durable", "json-tree", "k8s", "values"],
+        &["cel-k8s", "durable", "json-tree", "k8s", "text-file", "values"],
     ),
     (
         "apiserver",
@@ -158,6 +159,7 @@ const EDGES: [(&str, &[&str]); 48] = [
             "proto",
             "schema",
             "tasks",
+            "text-file",
             "values",
             "volume-data",
         ],

@@ -211,12 +211,12 @@ impl KubeletConfiguration {
     /// # Errors
     /// The file cannot be read, or contains a setting that is invalid or not supported.
     pub fn read(path: &Path) -> Result<Self, SettingsError> {
-        let text = std::fs::read(path).map_err(|source| SettingsError::Read {
+        let text = text_file::read_to_string(path).map_err(|source| SettingsError::Read {
             path: path.to_owned(),
             source,
         })?;
 
-        Self::parse(&text).map_err(|why| SettingsError::Content {
+        Self::parse(text.as_bytes()).map_err(|why| SettingsError::Content {
             path: path.to_owned(),
             why,
         })

@@ -188,8 +188,8 @@ impl AccessFlags {
                 .why(format!("{}: {why}", path.display()))
         };
 
-        let pem = std::fs::read(path).map_err(|error| refused(&error))?;
-        let authorities = CertificateDer::pem_slice_iter(&pem).collect::<Result<Vec<_>, _>>();
+        let pem = ::access::text_file::read_to_string(path).map_err(|error| refused(&error))?;
+        let authorities = CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<Vec<_>, _>>();
         let authorities = authorities.map_err(|error| refused(&error))?;
 
         if authorities.is_empty() {

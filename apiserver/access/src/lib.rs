@@ -32,12 +32,12 @@ pub mod pki;
 pub mod private_file;
 pub mod rbac;
 pub mod seal;
-pub mod text_file;
 pub mod tokens;
 mod user;
 
 pub use authorization::{AuthorizationWebhookConfig, AuthorizerSettings, authorizers};
 pub use chain::{AuthorizationMode, AuthorizerChain, GrantScope, WebhookAuthorizer};
+pub use text_file;
 pub use user::{UserInfo, groups, users};
 
 /// One Kubernetes object as a JSON tree.

@@ -123,12 +123,16 @@ impl ManifestFolder {
 
     /// Reads one file. If it is invalid, the pod of its last valid content continues to run.
     fn parse(&self, path: &Path, metadata: &std::fs::Metadata, last: Option<Arc<Pod>>) -> Option<Arc<Pod>> {
-        let text = match metadata.len() <= SIZE_MAX {
-            true => std::fs::read(path).map_err(|error| error.to_string()),
-            false => Err("it is larger than 10 MiB".to_owned()),
+        let text = if metadata.len() <= SIZE_MAX {
+            text_file::read_to_string(path).map_err(|error| error.to_string())
+        } else {
+            Err("it is larger than 10 MiB".to_owned())
         };
 
-        match text.and_then(|text| manifest::read(self.rules, &text, path, &self.node, Timestamp::now())) {
+        let read =
+            |text: String| manifest::read(self.rules, text.as_bytes(), path, &self.node, Timestamp::now());
+
+        match text.and_then(read) {
             Ok(manifest) => {
                 for problem in manifest.ignored {
                     tracing::warn!(path = %path.display(), problem, "the file of a static pod has a part without effect");

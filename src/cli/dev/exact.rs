@@ -415,7 +415,8 @@ pub(super) fn certificate(file: &Path, key: &Path) -> Result<IssuedCertificate, 
 }
 
 pub(super) fn read(path: &Path) -> Result<Vec<u8>, Failure> {
-    std::fs::read(path).step(&format!("cannot read {}", path.display()))
+    let text = ::access::text_file::read_to_string(path).step(&format!("cannot read {}", path.display()))?;
+    Ok(text.into_bytes())
 }
 
 /// What aggregated API servers are told about the authorities of clients and of proxies.

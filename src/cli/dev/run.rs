@@ -95,7 +95,8 @@ impl DevRunArgs {
             }
 
             for file in files {
-                let text = std::fs::read_to_string(&file).step(&format!("cannot read {}", file.display()))?;
+                let text = ::access::text_file::read_to_string(&file)
+                    .step(&format!("cannot read {}", file.display()))?;
                 found.extend(definitions_in(&text));
             }
         }

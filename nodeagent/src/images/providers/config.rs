@@ -89,9 +89,9 @@ pub fn read(path: &Path, programs: &Path) -> Result<Vec<CredentialProvider>, Str
             format!("{}: ", file.display())
         };
 
-        let text = std::fs::read(&file).map_err(|error| format!("{place}{error}"))?;
+        let text = text_file::read_to_string(&file).map_err(|error| format!("{place}{error}"))?;
 
-        for provider in parse(&text, programs).map_err(|why| format!("{place}{why}"))? {
+        for provider in parse(text.as_bytes(), programs).map_err(|why| format!("{place}{why}"))? {
             if providers.iter().any(|known| known.name == provider.name) {
                 return Err(format!(
                     "{place}there are two providers named {:?}",

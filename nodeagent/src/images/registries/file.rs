@@ -280,13 +280,17 @@ fn tls(entry: &Value, folder: &Path) -> Result<RegistryTls, String> {
 
         let path = folder.join(name);
 
+        // containerd reads this file too, and decodes nothing.
         let pem = std::fs::read(&path)
             .map_err(|error| format!("{key}: cannot read {}: {error}", path.display()))?;
 
         if is_valid(&pem) {
             Ok(Some(path))
         } else {
-            Err(format!("{key}: {} has no such PEM block", path.display()))
+            Err(format!(
+                "{key}: {} has no such PEM block in UTF-8 without a byte-order mark",
+                path.display()
+            ))
         }
     };
 

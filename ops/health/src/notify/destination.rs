@@ -4,6 +4,7 @@ use std::error::Error;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
+use access::text_file::{self, NotText};
 use apiserver::receivers::{NotificationFormat, NotificationReceiver, ReceiverAddress};
 use base64::Engine as _;
 use controller_runtime::Client;
@@ -48,6 +49,12 @@ pub(super) enum DeliveryError {
     ReadSecret { name: String, reason: ReadError },
     #[error("the Secret kube-system/{name} has no key url")]
     SecretWithoutUrl { name: String },
+    #[error("cannot read the key {key} of the Secret kube-system/{name}: {why}")]
+    SecretNotText {
+        name: String,
+        key: &'static str,
+        why: NotText,
+    },
     #[error("the key ca.crt of the Secret needs certificates in PEM")]
     InvalidRoots,
     #[error(transparent)]
@@ -115,23 +122,18 @@ impl ReceiverEndpoint {
                     reason,
                 })?;
 
-                let value = |key: &str| {
-                    let bytes = base64::engine::general_purpose::STANDARD
-                        .decode(secret["data"][key].as_str()?)
-                        .ok()?;
-
-                    Some(
-                        String::from_utf8_lossy(&bytes)
-                            .trim_start_matches('\u{feff}')
-                            .trim()
-                            .to_owned(),
-                    )
+                let value = |key: &'static str| {
+                    secret_text(&secret, key).map_err(|why| DeliveryError::SecretNotText {
+                        name: name.clone(),
+                        key,
+                        why,
+                    })
                 };
 
                 let url =
-                    value("url").ok_or_else(|| DeliveryError::SecretWithoutUrl { name: name.clone() })?;
+                    value("url")?.ok_or_else(|| DeliveryError::SecretWithoutUrl { name: name.clone() })?;
 
-                (url, value("authorization"), value("ca.crt"))
+                (url, value("authorization")?, value("ca.crt")?)
             }
         };
 
@@ -373,6 +375,16 @@ fn format_of(url: &Url) -> NotificationFormat {
         NotificationFormat::Ntfy
     } else {
         NotificationFormat::Json
+    }
+}
+
+/// The value of a key of a Secret, which is often the content of a file.
+fn secret_text(secret: &Value, key: &str) -> Result<Option<String>, NotText> {
+    let encoded = secret["data"][key].as_str();
+
+    match encoded.and_then(|encoded| base64::engine::general_purpose::STANDARD.decode(encoded).ok()) {
+        Some(bytes) => Ok(Some(text_file::decode(&bytes)?.trim().to_owned())),
+        None => Ok(None),
     }
 }
 

@@ -8,6 +8,7 @@ mod versions;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use access::text_file;
 use toml::{Table, Value};
 
 use versions::{CRI, to_version_2};
@@ -107,7 +108,7 @@ pub(super) fn read(folder: &Path) -> Result<Vec<DropIn>, DropInError> {
     let mut drop_ins = Vec::new();
 
     for path in files(folder).map_err(|error| unreadable(folder, error))? {
-        let text = std::fs::read_to_string(&path).map_err(|error| unreadable(&path, error))?;
+        let text = text_file::read_to_string(&path).map_err(|error| unreadable(&path, error))?;
         drop_ins.push(DropIn::parse(path, &text)?);
     }
 

@@ -63,7 +63,7 @@ impl KontikiRelease {
         }
 
         let id = verify(SUMS, &bytes[..], pinned)?;
-        let list = String::from_utf8_lossy(&bytes).into_owned();
+        let list = access::text_file::decode(&bytes).step(&format!("cannot read {SUMS}"))?;
 
         let (version, sums) = archives(&list).map_err(|why| {
             Failure::new(FailureCode::Usage, format!("{source} is not a release")).why(why).fix(
@@ -160,10 +160,7 @@ fn entries(text: &str) -> impl Iterator<Item = (&str, String)> {
             .all(|byte| byte.is_ascii_alphanumeric() || b".+-_~".contains(&byte))
     };
 
-    let lines = text
-        .trim_start_matches('\u{feff}')
-        .lines()
-        .filter_map(|line| line.split_once(' '));
+    let lines = text.lines().filter_map(|line| line.split_once(' '));
 
     lines
         .map(|(sum, name)| (name.trim_matches([' ', '*']), sum.to_lowercase()))
@@ -307,7 +304,8 @@ mod tests {
 
     #[test]
     fn a_release_has_the_archives_of_one_version() {
-        let text = "\u{feff}AB  kontiki-1.0.0-rc.1-amd64.tar.gz\r\ncd *kontiki-1.0.0-rc.1-arm64.tar.gz\r\nef  install.sh\n";
+        let text =
+            "AB  kontiki-1.0.0-rc.1-amd64.tar.gz\r\ncd *kontiki-1.0.0-rc.1-arm64.tar.gz\r\nef  install.sh\n";
         let sums = [("amd64".into(), "ab".into()), ("arm64".into(), "cd".into())];
         assert_eq!(archives(text), Ok(("1.0.0-rc.1".into(), sums.into())));
 

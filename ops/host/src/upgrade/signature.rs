@@ -29,9 +29,9 @@ impl PublisherKey {
             .fix("name the public key of the publisher, a file that begins with -----BEGIN PUBLIC KEY-----")
         };
 
-        let text = std::fs::read(path).map_err(|error| unusable(&error.to_string()))?;
+        let text = access::text_file::read_to_string(path).map_err(|error| unusable(&error.to_string()))?;
 
-        let encoded = SubjectPublicKeyInfoDer::from_pem_slice(&text)
+        let encoded = SubjectPublicKeyInfoDer::from_pem_slice(text.as_bytes())
             .map_err(|_| unusable("it has no public key in PEM"))?;
 
         let key = ParsedPublicKey::new(&ECDSA_P256_SHA256_ASN1, encoded)

@@ -190,7 +190,8 @@ impl EtcdFlags {
         let unreadable = |path: &Path| format!("cannot read {}", path.display());
 
         let certificates = |path: &Path| {
-            let all = CertificateDer::pem_file_iter(path).and_then(Iterator::collect::<Result<Vec<_>, _>>);
+            let pem = access::text_file::read(path)?;
+            let all = CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<Vec<_>, _>>();
             let all = all.with_context(|| unreadable(path))?;
             ensure!(!all.is_empty(), "{} contains no certificate", path.display());
             Ok(all)
@@ -199,7 +200,8 @@ impl EtcdFlags {
         let identity = match self.cert.as_deref().zip(self.key.as_deref()) {
             Some((chain, key)) => Some((
                 certificates(chain)?,
-                PrivateKeyDer::from_pem_file(key).with_context(|| unreadable(key))?,
+                PrivateKeyDer::from_pem_slice(access::text_file::read(key)?.as_bytes())
+                    .with_context(|| unreadable(key))?,
             )),
             None => None,
         };

@@ -81,7 +81,8 @@ impl K3sOptions {
         let mut all = Vec::new();
 
         for path in &paths {
-            let text = std::fs::read_to_string(path).map_err(|error| refused(path, error.to_string()))?;
+            let text =
+                access::text_file::read_to_string(path).map_err(|error| refused(path, error.to_string()))?;
             let of_file = mappings(&text).map_err(|error| refused(path, error.to_string()))?;
             all.extend(of_file);
         }
@@ -262,7 +263,6 @@ enum DocumentError {
 /// The first document of a file, with one mapping for each key, because k3s accepts a key more than once and follows their
 /// order. A document that cannot be divided so, such as one with anchors, is one mapping.
 fn mappings(text: &str) -> Result<Vec<Value>, DocumentError> {
-    let text = text.trim_start_matches('\u{feff}');
     let mut parts = Vec::<String>::new();
 
     for line in text.lines() {
