@@ -346,22 +346,7 @@ async fn advice_follows_the_quorum(servers: &mut Servers) -> Result<()> {
 
     // The first server has founded the cluster, and leads.
     servers.all[0].kill();
-
-    for flags in ["--kubeconfig s2.kubeconfig", "--data-dir s2"] {
-        let said = servers.run(&format!("status {flags}"), 9)?;
-
-        ensure!(
-            said.contains("kontiki recover") && said.contains("server s1 (127.0.0.1:"),
-            "{said}"
-        );
-
-        ensure!(
-            ["member remove", "leader", "does not answer"]
-                .iter()
-                .all(|wrong| !said.contains(wrong)),
-            "{said}"
-        );
-    }
+    status_and_members_need_no_quorum(servers)?;
 
     let said = servers.run("member remove s3 --data-dir s2", 7)?;
 
@@ -377,6 +362,36 @@ async fn advice_follows_the_quorum(servers: &mut Servers) -> Result<()> {
         Ok(servers.run(remove, 0)?.contains("removed server s3"))
     })
     .await
+}
+
+/// Only s2 runs. It authenticates and authorizes a certificate, the join token, and a service account with a role.
+fn status_and_members_need_no_quorum(servers: &Servers) -> Result<()> {
+    let with_role = format!("--context file --server {}", servers.url(2)?);
+
+    for (flags, kubeconfigs) in [
+        ("--kubeconfig s2.kubeconfig", ""),
+        ("--data-dir s2", ""),
+        (&with_role, "first:second"),
+    ] {
+        let said = servers.run_with(&format!("status {flags}"), kubeconfigs, 9)?;
+
+        ensure!(
+            said.contains("kontiki recover") && said.contains("server s1 (127.0.0.1:"),
+            "{said}"
+        );
+
+        ensure!(
+            ["member remove", "leader", "does not answer"]
+                .iter()
+                .all(|wrong| !said.contains(wrong)),
+            "{said}"
+        );
+
+        let said = servers.run_with(&format!("member list {flags}"), kubeconfigs, 0)?;
+        ensure!(said.matches("unreachable").count() == 2, "{said}");
+    }
+
+    Ok(())
 }
 
 impl Servers {
