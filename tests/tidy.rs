@@ -30,8 +30,6 @@ mod limits;
 mod manifests;
 #[path = "tidy/names.rs"]
 mod names;
-#[path = "tidy/pod_fields.rs"]
-mod pod_fields;
 #[path = "tidy/printed_commands.rs"]
 mod printed_commands;
 #[path = "tidy/shell.rs"]
