@@ -10,7 +10,7 @@
 use super::buffer_shares::{BufferShares, PartyId};
 use super::throttle::{AuditThrottle, BatchTokens};
 use crate::config_files::ConfigFileError;
-use crate::remote::{self, RemoteWebhook};
+use crate::remote::{self, HttpsError, RemoteWebhook};
 use bytes::Bytes;
 use std::collections::VecDeque;
 use std::path::PathBuf;
@@ -111,6 +111,15 @@ struct BufferedEvent {
 struct AuditBatch {
     body: Bytes,
     until: u64,
+}
+
+/// Why the webhook has not accepted a batch.
+#[derive(Debug, thiserror::Error)]
+enum DeliveryError {
+    #[error(transparent)]
+    Unreached(HttpsError),
+    #[error("it answered with status {0}")]
+    Refused(http::StatusCode),
 }
 
 impl AuditWebhookBackend {
@@ -285,17 +294,18 @@ impl AuditWebhookBackend {
         let mut pause = self.settings.backoff;
         let mut refusals = 0;
 
-        while let Err((is_refused, why)) = self.send(batch).await {
+        while let Err(why) = self.send(batch).await {
+            let is_refused = matches!(why, DeliveryError::Refused(_));
             refusals += u32::from(is_refused);
 
             if refusals == REFUSALS_MAX {
                 let events = self.remove(batch).len() as u64;
                 self.lost.fetch_add(events, Ordering::Relaxed);
-                tracing::error!(events, why, "the audit webhook refuses a batch, dropping it");
+                tracing::error!(events, %why, "the audit webhook refuses a batch, dropping it");
                 return;
             }
 
-            tracing::warn!(why, "failed to send events to the audit webhook, retrying");
+            tracing::warn!(%why, "failed to send events to the audit webhook, retrying");
 
             if self.is_blocking() && !is_refused {
                 tokio::time::sleep(pause.min(BLOCKING_PAUSE_MAX)).await;
@@ -310,18 +320,17 @@ impl AuditWebhookBackend {
         }
     }
 
-    /// The error says whether the webhook has answered.
-    async fn send(&self, batch: &AuditBatch) -> Result<(), (bool, String)> {
+    async fn send(&self, batch: &AuditBatch) -> Result<(), DeliveryError> {
         let answer = self
             .remote
             .https
             .post(&self.remote.url, batch.body.clone(), TIMEOUT)
             .await;
 
-        let status = answer.map_err(|error| (false, error.to_string()))?.status;
+        let status = answer.map_err(DeliveryError::Unreached)?.status;
 
         if !status.is_success() {
-            return Err((true, format!("it answered with status {status}")));
+            return Err(DeliveryError::Refused(status));
         }
 
         for waiter in self.remove(batch).into_iter().filter_map(|event| event.waiter) {
