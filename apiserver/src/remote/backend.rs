@@ -1,4 +1,6 @@
 //! Requests to the servers behind APIServices. Connections are kept for the next request.
+//!
+//! reqwest would normalize the client's path, which must arrive unchanged.
 
 use access::pki::{ClientIdentity, connect_error, trusting};
 use axum::body::Body;

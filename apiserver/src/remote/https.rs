@@ -1,6 +1,9 @@
 //! The client for token issuers, webhooks, extenders, trace collectors and commands, with limits for time and size. It behaves
 //! as Go's client, except where a redirect would leave TLS, reveal a credential or drop a request unnoticed.
 //!
+//! reqwest cannot expect another name in a certificate than that of the URL, and it fails where Go accepts the end of TLS without
+//! an alert.
+//!
 //! Upstream: `net/http`, `k8s.io/client-go/rest`.
 
 mod connections;

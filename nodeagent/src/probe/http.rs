@@ -1,5 +1,7 @@
 //! HTTP GET as probes and hooks send it: one request per connection, without verification of the certificate.
 //!
+//! reqwest would normalize the path, and fail where Go accepts the end of TLS without an alert.
+//!
 //! Upstream: `pkg/probe/http`.
 
 mod location;

@@ -1,4 +1,6 @@
 //! Connections to the runtime's streaming server, upgraded to SPDY.
+//!
+//! The request is written here, because the callers need the socket itself, which reqwest does not return.
 
 use std::io;
 use std::time::Duration;

@@ -1,17 +1,12 @@
 //! Compares the clock of this host with that of a server. Certificates and tokens are valid for a time only, so a host with
 //! a wrong clock cannot join a cluster, and the errors of TLS do not say why.
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use access::pki::{is_plausible, unverified};
-use axum::body::Body;
+use access::pki::is_plausible;
 use command::failure::{Failure, FailureCode, FailureContext};
-use dialer::Http1Client;
-use http::{Request, header};
+use http::header;
 use jiff::{SignedDuration, Timestamp, Unit};
-use rustls::pki_types::ServerName;
-use tokio_rustls::TlsConnector;
 use tower::BoxError;
 
 /// How much the clocks may differ when a host joins. Certificates are valid from five minutes before they are issued.
@@ -118,21 +113,19 @@ fn certain(asked: Timestamp, date: Timestamp, answered: Timestamp) -> SignedDura
 }
 
 async fn date(server: &str) -> Result<Timestamp, BoxError> {
-    let tcp = dialer::connect(server).await?;
-    let name = ServerName::try_from(SERVER_NAME)?;
+    let addresses: Vec<_> = tokio::net::lookup_host(server).await?.collect();
 
     // The validity of a certificate depends on the clock that is in question. The request contains no secret.
-    let tls = TlsConnector::from(Arc::new(unverified(None)?))
-        .connect(name, tcp)
-        .await?;
+    let client = reqwest::Client::builder()
+        .tls_danger_accept_invalid_certs(true)
+        .resolve_to_addrs(SERVER_NAME, &addresses)
+        .connect_timeout(ANSWER_MAX)
+        .redirect(reqwest::redirect::Policy::none())
+        .no_proxy()
+        .http1_only()
+        .build()?;
 
-    let mut sender = Http1Client::open(tls).await?.sender;
-
-    let request = Request::get("/readyz")
-        .header(header::HOST, SERVER_NAME)
-        .body(Body::empty())?;
-
-    let answer = sender.send_request(request).await?;
+    let answer = client.get(format!("https://{SERVER_NAME}/readyz")).send().await?;
 
     let date = answer
         .headers()

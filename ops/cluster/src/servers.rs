@@ -204,6 +204,7 @@ impl ServerPool {
         }
     }
 
+    /// The probe does not use reqwest, so that it connects as all requests do, with the current certificate.
     async fn ask(&self, address: &str, probe: &mut ProbeConnection) -> Result<StatusCode, ProbeError> {
         let mut sender = match probe
             .take()

@@ -1,4 +1,6 @@
 //! API clients of a worker node. Their requests go to the server that [`ServerPool`] selects.
+//!
+//! reqwest cannot use the connections of that pool, which end when their server is given up.
 
 use std::io;
 use std::sync::Arc;

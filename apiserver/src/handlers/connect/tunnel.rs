@@ -231,6 +231,7 @@ impl TunnelledNode {
 }
 
 /// Sends a request to another server, with the certificate for node agents. `None` if it does not answer.
+/// It does not use reqwest, so that it shares the TLS connector for node agents.
 pub(super) async fn send_to_server(
     agents: &AgentConnectors,
     server: SocketAddr,

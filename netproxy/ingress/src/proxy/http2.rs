@@ -1,4 +1,6 @@
 //! HTTP/2 to a backend. A connection carries one request at a time.
+//!
+//! reqwest would normalize the client's path, and put the requests of several clients on one connection.
 
 use std::io;
 use std::sync::Arc;

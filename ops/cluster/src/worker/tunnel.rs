@@ -1,6 +1,8 @@
 //! Decides whether this node needs a tunnel, keeps it open to the server in use, and says so in the Node object.
 //!
 //! A node that needs none sends one request at its start, and one after each interruption.
+//!
+//! The request names the source address of its connection, which reqwest does not tell before it sends.
 
 use std::net::SocketAddr;
 use std::time::Duration;
