@@ -15,7 +15,6 @@ use std::time::Duration;
 
 use openraft::impls::TokioRuntime as Tokio;
 use openraft::rt::AsyncRuntime;
-use parking_lot::Mutex;
 
 #[derive(Debug)]
 pub(crate) struct EngineRuntime(Tokio);

@@ -20,7 +20,7 @@ fn server() -> (PodCertificates, Requests) {
         async move {
             let is_list = request.uri().query().is_some();
             let body = request.into_body().collect_bytes().await.unwrap();
-            let mut all = all.lock().unwrap();
+            let mut all = all.lock();
 
             let answer = if let Ok(mut object) = json_tree::parse(&body) {
                 object["metadata"] = json!({ "name": "req", "namespace": "n", "uid": all.len().to_string() });
@@ -75,13 +75,13 @@ async fn get(
 async fn a_certificate_is_kept_until_its_renewal_has_succeeded() {
     let (certificates, requests) = server();
     let at = async |number| get(&certificates, "ECDSAP256", hour(number)).await;
-    let count = || requests.lock().unwrap().len();
+    let count = || requests.lock().len();
 
     let sign = |outcome: &str, refresh| {
         let status =
             json!({ "conditions": [{ "type": outcome }], "beginRefreshAt": hour(refresh).to_string() });
 
-        requests.lock().unwrap().last_mut().unwrap()["status"] = status;
+        requests.lock().last_mut().unwrap()["status"] = status;
     };
 
     for _ in 0..2 {
@@ -94,7 +94,7 @@ async fn a_certificate_is_kept_until_its_renewal_has_succeeded() {
     assert_eq!((at(2).await.unwrap(), count()), ((first.clone(), true), 2));
     sign("Denied", 0);
     assert_eq!((at(3).await.unwrap(), count()), ((first.clone(), true), 2));
-    requests.lock().unwrap()[1] = Value::Null;
+    requests.lock()[1] = Value::Null;
     assert_eq!((at(3).await.unwrap(), count()), ((first.clone(), true), 3));
     sign("Issued", 9);
 
@@ -122,7 +122,7 @@ async fn the_server_accepts_the_request_for_each_type_of_key_and_no_forgery() {
     ] {
         let (certificates, requests) = server();
         assert!(get(&certificates, key_type, hour(0)).await.is_err());
-        let mut request = requests.lock().unwrap().remove(0);
+        let mut request = requests.lock().remove(0);
 
         assert_eq!(
             kinds::field::summary(&strategy.validate(&request)),

@@ -83,7 +83,7 @@ impl Bench {
         let log = Arc::clone(&requests);
 
         let service = tower::service_fn(move |request: Request<Body>| {
-            log.lock().expect("lock").push(request.uri().to_string());
+            log.lock().push(request.uri().to_string());
 
             answer(states.clone(), request.uri().clone()).map(|(code, tree)| {
                 let body = Body::from(format!("{tree}\n").into_bytes());
@@ -132,7 +132,7 @@ impl Bench {
     /// The number of requests since the last call, and of the watches among them.
     async fn requests(&self) -> (usize, usize) {
         settle().await;
-        let all = std::mem::take(&mut *self.requests.lock().expect("lock"));
+        let all = std::mem::take(&mut *self.requests.lock());
 
         (
             all.len(),
