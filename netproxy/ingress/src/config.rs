@@ -44,8 +44,9 @@ pub struct CompiledConfig {
     pub age: String,
     pub listeners: Vec<ListenerConfig>,
     pub certificates: Vec<CertificateConfig>,
-    /// The certificates of ports that demand certificates of clients. A node uses them only together with `client_auths`, and
-    /// nodes of 0.5.0 know neither.
+    /// The certificates of ports that demand certificates of clients. A node uses them only together with `client_auths`.
+    ///
+    /// Upgrade from 0.5.0: its nodes know neither, and would serve ordinary certificates to every client.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub guarded_certificates: Vec<CertificateConfig>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -149,10 +150,10 @@ pub struct RouteRule {
     pub rewrite: Option<UrlChange>,
     /// How long a backend may take to begin its response; 0 for no limit.
     pub timeout_ms: Option<u64>,
-    /// The backends after [`RouteRule::withhold`].
+    /// Upgrade from 0.5.0: its leader puts the backends of a protected rule here.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub withheld: Option<Vec<BackendConfig>>,
-    /// The backends after [`RouteRule::reserve`].
+    /// Upgrade from 0.5.0: the backends after [`RouteRule::reserve`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reserved: Option<Vec<BackendConfig>>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -322,37 +323,15 @@ impl RouteRule {
         }
     }
 
-    /// Whether a node that ignores unknown fields would send requests that must not be sent.
-    pub fn needs_this_version(&self) -> bool {
-        self.is_closed
-            || self
-                .matches
-                .iter()
-                .any(|wanted| wanted.patterns().next().is_some())
-            || self
-                .backends
-                .iter()
-                .any(|backend| backend.tls.is_some() || backend.external.is_some())
-    }
-
-    /// Hides the backends from nodes of earlier versions. These still select the rule, so that no wider one takes its requests,
+    /// Upgrade from 0.5.0: hides the backends from its nodes. These still select the rule, so that no wider one takes its requests,
     /// and answer as for a missing Service.
-    pub fn withhold(&mut self) {
-        let backends = std::mem::replace(
-            &mut self.backends,
-            vec![BackendConfig {
-                weight: 1,
-                ..BackendConfig::default()
-            }],
-        );
-
-        self.withheld.get_or_insert(backends);
-    }
-
-    /// Like [`RouteRule::withhold`], also for nodes of 0.5.0.
     pub fn reserve(&mut self) {
-        self.withhold();
-        self.reserved = self.withheld.take();
+        let missing = BackendConfig {
+            weight: 1,
+            ..BackendConfig::default()
+        };
+
+        self.reserved = Some(std::mem::replace(&mut self.backends, vec![missing]));
     }
 }
 

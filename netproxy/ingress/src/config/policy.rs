@@ -1,4 +1,4 @@
-//! What annotations, filters and policies add to rules. Nodes of earlier versions ignore all of it; see `Rule::withhold`.
+//! What annotations, filters and policies add to rules.
 
 use std::net::IpAddr;
 

@@ -244,7 +244,7 @@ impl RoutingTable {
         })
     }
 
-    /// Replaces the configuration with this name. A leader of an earlier version may have written one with too many matches.
+    /// Replaces the configuration with this name. The node checks its size itself, because it comes from a stored Secret.
     pub fn replace(&self, name: &str, old: &CompiledConfig, mut new: CompiledConfig) {
         if new.matches() > MATCHES_MAX {
             tracing::warn!(

@@ -311,13 +311,6 @@ impl IngressCompiler<'_> {
         rule.timeout_ms = self.timeout_ms;
         rule.redirects_to_https = options.redirects_to_https;
         rule.is_closed |= self.is_closed || options.is_closed;
-        let policy = &self.annotations.policy;
-        let is_moved = policy.redirect.is_some() || (policy.rewrite.is_some() && !rule.keeps_path);
-
-        if rule.needs_this_version() || policy.access.restricts() || options.client_auth.is_some() || is_moved
-        {
-            rule.withhold();
-        }
 
         self.budget.take(rule)
     }

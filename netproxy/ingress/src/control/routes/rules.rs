@@ -111,13 +111,11 @@ impl<'a> RuleCompiler<'a> {
         let has_filters =
             |backend: &BackendConfig| backend.request_headers.is_some() || backend.response_headers.is_some();
 
-        // Nodes of 0.5.0 would skip the filters, or pass on the connections without decrypting them.
+        // Upgrade from 0.5.0: its nodes would skip the filters, or pass on the connections without decrypting them.
         if rule.backends.iter().any(has_filters)
             || (self.kind == PlanInputKind::TlsRoute && !self.access.is_opaque)
         {
             rule.reserve();
-        } else if rule.needs_this_version() {
-            rule.withhold();
         }
 
         Ok(rule)
