@@ -48,11 +48,6 @@ impl PolicyGate {
                 Some(position) => position,
                 None => return Ok(()),
             },
-            // Servers of an older version give no permission, and none of their nodes enforces policies.
-            Ok(Err(kube::Error::Api(status))) if status.code == 403 => {
-                tracing::warn!(%pod, error = status.message, "cannot read NetworkPolicies, starting the pod without them");
-                return Ok(());
-            }
             _ => 0,
         };
 
@@ -79,5 +74,38 @@ impl PolicyGate {
         tokio::time::timeout(WAIT_MAX, passing).await.map_err(|_| {
             "the NetworkPolicies of this pod do not apply yet; see the log of the node".to_owned()
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::convert::Infallible;
+
+    use kube::client::Body;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_pod_waits_for_its_rules_also_if_the_policies_cannot_be_read() {
+        let api = tower::service_fn(|_: http::Request<Body>| async {
+            let status = br#"{"status": "Failure", "reason": "Forbidden", "code": 403}"#;
+            let response = http::Response::builder()
+                .status(403)
+                .body(Body::from(status.to_vec()));
+            Ok::<_, Infallible>(response.expect("a valid response"))
+        });
+
+        let (arrivals, _silent_loop) = mpsc::channel(1);
+
+        let gate = PolicyGate {
+            client: Client::new(kube::Client::new(api, "default")),
+            arrivals,
+        };
+
+        let passed = gate
+            .pass(ObjectKey::new("shop", "web"), "u".to_owned(), Vec::new())
+            .await;
+
+        assert!(passed.is_err());
     }
 }
