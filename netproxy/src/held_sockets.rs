@@ -19,11 +19,11 @@ use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SocketTy
 
 use crate::model::Protocol;
 
-/// The argument for which this program exits with 0. The unit asks before each start, and makes systemd close the sockets
-/// for an older program, which could not listen on their ports.
+/// Upgrade from 0.5.0: its unit runs the program with this argument before each start, and makes systemd close the sockets unless
+/// that succeeds.
 pub const QUESTION: &str = "takes-sockets";
 
-/// All sockets have one name, so that the unit can remove them with one message.
+/// All sockets have one name, so that one message removes them.
 const STORE: &str = "FDSTORE=1\nFDNAME=listener";
 const REMOVE_ALL: &str = "FDSTOREREMOVE=1\nFDNAME=listener";
 

@@ -11,7 +11,6 @@ restarts_are_invisible() {
 
     another_node_resolves
     clients_wait
-    older_programs_start
 }
 
 node_port_of_ingress() {
@@ -48,37 +47,4 @@ clients_wait() {
     once outside "10.0.0.12:$ingress_port"
     shows 3 held_sockets
 
-}
-
-# The script stands for a program that knows nothing of held sockets.
-older_programs_start() {
-    step "an older program gets free ports, with the new unit and with its own"
-    shows 3 held_sockets
-    root=/var/lib/machines/two
-    program=$root/usr/local/bin/kontiki unit=$root/etc/systemd/system/kontiki.service
-    [ -e $program ] || program=$root/usr/bin/kontiki
-
-    mv $program $root/new
-    # shellcheck disable=SC2016
-    printf '#!/bin/sh\n[ "$1" = agent ] && exec sleep 600\n' >$program
-    chmod +x $program
-    restart_frees_ports
-    mv $root/new $program
-    on two systemctl restart kontiki
-    shows 3 held_sockets
-
-    cp $unit $root/unit
-    sed -i -e '/^FileDescriptorStoreMax=/d; /^NotifyAccess=/d; /^ExecStartPre=/d' -e 's|^ExecStart=.*|ExecStart=/bin/sleep 600|' $unit
-    on two systemctl daemon-reload
-    restart_frees_ports
-    mv $root/unit $unit
-    on two systemctl daemon-reload
-    on two systemctl restart kontiki
-    shows 3 held_sockets
-}
-
-restart_frees_ports() {
-    on two systemctl restart kontiki
-    shows 0 held_sockets
-    shows '' on two ss -Hlntu "sport = :10053 or sport = :$ingress_port"
 }

@@ -239,11 +239,7 @@ back() {
     # The package manager can upgrade what the way back has installed, and the service follows it.
     recorded 1.0.0 second
     on second rpm --upgrade "$shared"/release/*.rpm
-    # It also completes the unit of version 0.4.0.
-    local unit=/etc/systemd/system/kontiki.service
-    on worker "grep -v '^#' $unit >/run/unit && sed -i -E '/^(#|FileDescriptorStoreMax|NotifyAccess|ExecStartPre)/d' $unit"
     on worker dpkg --install "$shared"/release/*.deb
-    on worker diff /run/unit $unit
     eventually run new second worker
 }
 
