@@ -33,6 +33,7 @@ mod form;
 mod from_files;
 mod joining;
 mod json_patch;
+pub(crate) mod key_secrets;
 mod limit_ranger;
 mod namespace_lifecycle;
 mod node_claims;
@@ -517,6 +518,7 @@ pub(crate) fn mutate(review: &mut PluginRequest<'_>, object: &mut Tree, old: Opt
         topology_labels::mutate(review, object)
     });
 
+    key_secrets::mutate(review, object);
     rehearsal::mutate(review, object, old);
     Ok(())
 }

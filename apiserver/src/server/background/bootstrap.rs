@@ -13,6 +13,7 @@ use crate::remote::FRONT_PROXY_NAME;
 use crate::resources::clock;
 use crate::server::background::api_services::front_proxy;
 use crate::server::background::flow_objects;
+use crate::server::background::key_secrets;
 use crate::server::background::objects::{AUTHENTICATION, RETRY_MS, TOKEN_TRACKING, ensure};
 use crate::server::background::standalone;
 use crate::state::ApiServerState;
@@ -58,6 +59,10 @@ pub(crate) async fn run(server: &Arc<ApiServerState>) {
 
     for stage in [addresses, objects] {
         each(server, stage).await;
+    }
+
+    if !server.config.server_options.is_standalone() {
+        key_secrets::label_all(server).await;
     }
 }
 

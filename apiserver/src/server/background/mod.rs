@@ -11,6 +11,7 @@ mod flow_objects;
 mod flow_table;
 mod identity_lease;
 mod journals;
+mod key_secrets;
 mod memory;
 mod objects;
 mod repair;

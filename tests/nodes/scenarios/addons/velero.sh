@@ -184,10 +184,9 @@ ready deployment/web
 files | diff "$bucket.files" -
 PATIENCE=0 shows '0' restarts velero
 
-step 'the second cluster refuses the join token and the records of the first'
+step 'the second cluster gets no join token of the first, and refuses its records'
 velero restore create system --from-backup system >/dev/null
 shows 'PartiallyFailed' of_velero restore.velero.io/system '{.status.phase}'
-for name in bootstrap-token kontiki-volume-operation; do
-    PATIENCE=0 shows "*$name-+([a-z0-9])? is forbidden*" complaints restores/system/restore-system
-done
+PATIENCE=0 shows '*kontiki-volume-operation-+([a-z0-9])? is forbidden*' complaints restores/system/restore-system
+PATIENCE=0 shows '!(*bootstrap-token*)' complaints restores/system/restore-system
 PATIENCE=0 shows '' kubectl -n kube-system get secrets,configmaps -l velero.io/restore-name -o name

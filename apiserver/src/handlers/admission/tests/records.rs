@@ -1,10 +1,12 @@
 //! Who can write the records of the servers.
 
 use super::{ask, ask_as};
+use crate::handlers::admission::key_secrets::LABEL;
 use crate::{ApiServer, ApiServerConfig};
 use access::UserInfo;
 use access::tokens::ServiceAccountSigner;
 use json_tree::json;
+use mvcc::{Key, Transaction, WriteOperation};
 use raft_store::{Env, Store, StoreOptions};
 use schema::Tree;
 
@@ -174,4 +176,40 @@ async fn only_an_administrator_of_the_cluster_changes_a_record() {
         .await,
         200
     );
+}
+
+#[tokio::test]
+async fn the_keys_of_the_cluster_are_excluded_from_the_backups_of_velero() {
+    let server = start().await;
+
+    for (name, expected) in [
+        ("kontiki-volume-backups", json!("true")),
+        ("bootstrap-token-abcdef", json!("true")),
+        ("of-an-add-on", Tree::Null),
+    ] {
+        let secret = json!({"metadata": {"name": name}, "data": {"password": "cA=="}});
+        let (_, mut created) = ask(&server, "admin", "POST", SECRETS, secret).await;
+        assert_eq!(created["metadata"]["labels"][LABEL], expected, "{name}");
+
+        // An earlier version has stored the Secret without the label.
+        let state = &server.inner;
+        let catalog = state.catalog();
+        let kind = catalog.find("", "v1", "secrets").unwrap();
+        let key = Key::new("secrets", "kube-system", name);
+        created["metadata"]["labels"] = json!({"other": "label"});
+        let earlier = state.codec.object(kind, key, &created).unwrap();
+
+        let transaction = Transaction {
+            operations: vec![WriteOperation::Put(earlier)],
+            ..Transaction::default()
+        };
+
+        state.store.propose(transaction).await.unwrap();
+
+        server.bootstrap().await;
+        let (_, stored) = ask(&server, "admin", "GET", &format!("{SECRETS}/{name}"), Tree::Null).await;
+        assert_eq!(stored["metadata"]["labels"][LABEL], expected, "{name}");
+        assert_eq!(stored["metadata"]["labels"]["other"], "label");
+        assert_eq!(stored["data"]["password"], "cA==");
+    }
 }
