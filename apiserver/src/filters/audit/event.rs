@@ -569,6 +569,37 @@ mod tests {
     }
 
     #[test]
+    fn the_default_policy_records_the_program_of_an_exec_without_its_arguments() {
+        let own = "{apiVersion: audit.k8s.io/v1, kind: Policy, rules: [{level: Metadata}]}";
+        let mysql = "command=%2Fbin%2Fmysql&command=-pt0p&container=db";
+
+        for (policy, query, expected) in [
+            (
+                None,
+                mysql,
+                "command=%2Fbin%2Fmysql&command=REDACTED&container=db",
+            ),
+            (None, "command=mysql+-pt0p", "command=REDACTED"),
+            (Some(own), mysql, mysql),
+        ] {
+            let mut request = draft("Metadata", "").arrival;
+            request.uri = format!("/exec?{query}").parse().unwrap();
+
+            let auditor = crate::filters::audit::Auditor::without_file(policy).unwrap();
+            let draft = auditor.begin(request, false).unwrap();
+            let outcome = AuditedResponse::default();
+            let event = line(
+                &draft,
+                AuditStage::ResponseComplete,
+                &outcome,
+                Timestamp::UNIX_EPOCH,
+            );
+
+            assert_eq!(event["requestURI"], format!("/exec?{expected}").as_str());
+        }
+    }
+
+    #[test]
     fn bodies_are_recorded_from_their_level_on() {
         let body = json!({"metadata": {"name": "a", "managedFields": [1]}});
 

@@ -119,7 +119,7 @@ impl Auditor {
     }
 
     /// Starts the record of a request; `None` if the policy ignores the request.
-    pub(crate) fn begin(&self, request: AuditedRequest, is_in_process: bool) -> Option<AuditEventDraft> {
+    pub(crate) fn begin(&self, mut request: AuditedRequest, is_in_process: bool) -> Option<AuditEventDraft> {
         let mut decision = *self.policy.decide(&request.user, &request.info);
 
         decision.only_failures = is_in_process
@@ -132,6 +132,13 @@ impl Auditor {
 
         if decision.level == AuditLevel::None {
             return None;
+        }
+
+        // With a policy of their own, administrators get the events of upstream.
+        if self.policy.is_builtin
+            && let Some(redacted) = redact::arguments(&request.uri)
+        {
+            request.uri = redacted;
         }
 
         Some(AuditEventDraft::new(request, decision))

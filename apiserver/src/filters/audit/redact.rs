@@ -1,5 +1,6 @@
 //! Removes tokens from what the audit log records, so that no policy makes the log a source of credentials.
 
+use http::Uri;
 use schema::Tree;
 use std::borrow::Cow;
 
@@ -80,6 +81,37 @@ pub(super) fn target(target: &str) -> Cow<'_, str> {
             .into()
         }
     }
+}
+
+/// Replaces the arguments of `kubectl exec`, which often contain a password. The name of the program stays. `None` for a request
+/// without a command.
+pub(super) fn arguments(uri: &Uri) -> Option<Uri> {
+    const COMMAND: &str = "command=";
+
+    let query = uri.query().filter(|query| query.contains(COMMAND))?;
+    let mut is_first = true;
+    let mut pairs = Vec::new();
+
+    for pair in query.split('&') {
+        let Some(word) = pair.strip_prefix(COMMAND) else {
+            pairs.push(pair.to_owned());
+            continue;
+        };
+
+        let is_shown = is_first && is_program(word);
+        pairs.push(format!("{COMMAND}{}", if is_shown { word } else { REDACTED }));
+        is_first = false;
+    }
+
+    // The longer text may exceed the limit of a URI.
+    let redacted = format!("{}?{}", uri.path(), pairs.join("&")).parse();
+    Some(redacted.or_else(|_| uri.path().parse()).unwrap_or_default())
+}
+
+/// Whether an encoded word is a path, and not a whole command line or an assignment.
+fn is_program(word: &str) -> bool {
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/._-".contains(&byte);
+    word.replace("%2F", "/").bytes().all(is_plain)
 }
 
 #[cfg(test)]
