@@ -3,6 +3,8 @@
 //! The function that makes a copy applies them to the objects of the backup, and the admission of a copy applies them to every
 //! later write. Resources are named as in the store, such as `cronjobs.batch`.
 
+use std::net::IpAddr;
+
 use json_tree::Value;
 
 use crate::datasets::Dataset;
@@ -30,6 +32,15 @@ const OWN_VOLUME_FIELDS: [&str; 9] = [
     "persistentVolumeClaim",
     "projected",
     "secret",
+];
+
+/// The probes and hooks of a container.
+const HANDLERS: [&str; 5] = [
+    "livenessProbe",
+    "readinessProbe",
+    "startupProbe",
+    "lifecycle.postStart",
+    "lifecycle.preStop",
 ];
 
 /// The change of a Service that had another load balancer.
@@ -93,6 +104,10 @@ fn refusal_of_pod(pod: &Value) -> Option<String> {
         return Some("shares the processes of its host".to_owned());
     }
 
+    if let Some(host) = other_host(pod) {
+        return Some(format!("has a probe or hook for the host {host}"));
+    }
+
     let mut fields = list_at(pod, "spec.volumes")
         .iter()
         .filter_map(Value::as_object)
@@ -102,6 +117,33 @@ fn refusal_of_pod(pod: &Value) -> Option<String> {
         fields.find(|(name, value)| !value.is_null() && !OWN_VOLUME_FIELDS.contains(&name.as_str()))?;
 
     Some(format!("mounts a volume of the type {}", source.as_str()))
+}
+
+/// The first host that a probe or a hook names. The node sends these requests, so no rule for the traffic of pods applies.
+fn other_host(pod: &Value) -> Option<&str> {
+    let containers = list_at(pod, "spec.initContainers")
+        .iter()
+        .chain(list_at(pod, "spec.containers"));
+
+    for container in containers {
+        for handler in HANDLERS {
+            for action in ["httpGet", "tcpSocket"] {
+                let host = str_at(container, &format!("{handler}.{action}.host"));
+
+                if !is_own_host(host) {
+                    return Some(host);
+                }
+            }
+        }
+    }
+
+    None
+}
+
+/// Without a host, the request goes to the pod.
+fn is_own_host(host: &str) -> bool {
+    let is_local = |address: IpAddr| address.is_loopback() || address.is_unspecified();
+    host.is_empty() || host == "localhost" || host.parse().is_ok_and(is_local)
 }
 
 fn confine_service(service: &mut Value) -> Vec<String> {
@@ -186,4 +228,30 @@ fn confine_endpoints(object: &mut Value) -> Option<String> {
     }
 
     Some("has no addresses outside the cluster".to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use json_tree::json;
+
+    use super::*;
+
+    #[test]
+    fn a_pod_whose_node_would_call_another_host_is_refused() {
+        let probe = |host: &str| json!({"readinessProbe": {"tcpSocket": {"host": host, "port": 80}}});
+        let hook = json!({"lifecycle": {"preStop": {"httpGet": {"host": "lb.example", "path": "/drain"}}}});
+
+        for (list, container, host) in [
+            ("containers", hook, Some("lb.example")),
+            ("initContainers", probe("192.0.2.1"), Some("192.0.2.1")),
+            ("containers", probe("127.0.0.1"), None),
+            ("containers", probe(""), None),
+        ] {
+            let mut pod = json!({});
+            pod["spec"][list] = json!([container]);
+
+            let expected = host.map(|host| format!("has a probe or hook for the host {host}"));
+            assert_eq!(refusal("pods", &pod), expected);
+        }
+    }
 }
