@@ -5,13 +5,14 @@
 mod families;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use controller_runtime::WorkQueue;
 use controller_runtime::queue::WorkQueueMetrics;
 use parking_lot::Mutex;
-use values::metrics::{Histogram, MILLISECONDS, MetricsPage};
+use values::metrics::{
+    Histogram, IntCounter, IntGauge, LabeledMetric, MILLISECONDS, MetricRegistry, MetricType, Scrape,
+};
 
 use self::families::MetricFamilies;
 pub(crate) use self::families::{GaugeSamples, MetricDescriptor};
@@ -23,7 +24,9 @@ const POD_SECONDS: [f64; 20] = [
 ];
 
 /// Attempts that are counted separately. As upstream, the last label stands for this many or more.
-const ATTEMPTS_MAX: usize = 15;
+const ATTEMPTS_MAX: u32 = 15;
+
+const PROFILE: &str = "default-scheduler";
 
 /// The metrics of the controllers and the scheduler of one process. They outlive a term of leadership. Clones share them.
 #[derive(Clone, Default)]
@@ -62,52 +65,80 @@ pub(crate) struct PendingPodCounts {
 }
 
 pub(crate) struct SchedulerMetrics {
+    registry: MetricRegistry,
     algorithm: Histogram,
-    /// Duration of the attempts, by their result.
-    attempts: [Histogram; RESULTS.len()],
-    /// Time from the first attempt to the binding of a pod, by the number of its attempts.
-    pods: [Histogram; ATTEMPTS_MAX],
-    waiting: [AtomicU64; 3],
+    /// By [`AttemptResult`].
+    attempts: [IntCounter; RESULTS.len()],
+    attempt_times: [Histogram; RESULTS.len()],
+    pods: LabeledMetric<Histogram>,
+    waiting: [IntGauge; 3],
 }
 
 impl Default for SchedulerMetrics {
     fn default() -> Self {
+        let registry = MetricRegistry::default();
+
+        let attempts = registry.counters(
+            "scheduler_schedule_attempts_total",
+            "Number of attempts to schedule a pod.",
+            &["profile", "result"],
+        );
+
+        let attempt_times = registry.histograms(
+            "scheduler_scheduling_attempt_duration_seconds",
+            "Time to select a node and to bind the pod to it.",
+            &["profile", "result"],
+            &MILLISECONDS,
+        );
+
+        let waiting = registry.gauges(
+            "scheduler_pending_pods",
+            "Number of pods without a node.",
+            &["queue"],
+        );
+
         Self {
-            algorithm: Histogram::new(&MILLISECONDS),
-            attempts: std::array::from_fn(|_| Histogram::new(&MILLISECONDS)),
-            pods: std::array::from_fn(|_| Histogram::new(&POD_SECONDS)),
-            waiting: Default::default(),
+            algorithm: registry.histogram(
+                "scheduler_scheduling_algorithm_duration_seconds",
+                "Time to select a node for a pod.",
+                &MILLISECONDS,
+            ),
+            attempts: RESULTS.map(|result| attempts.with(&[PROFILE, result])),
+            attempt_times: RESULTS.map(|result| attempt_times.with(&[PROFILE, result])),
+            pods: registry.histograms(
+                "scheduler_pod_scheduling_sli_duration_seconds",
+                "Time from the first attempt for a pod to its binding.",
+                &["attempts"],
+                &POD_SECONDS,
+            ),
+            waiting: ["active", "backoff", "unschedulable"].map(|queue| waiting.with(&[queue])),
+            registry,
         }
     }
 }
 
 impl SchedulerMetrics {
     pub(crate) fn decided(&self, took: Duration) {
-        self.algorithm.observe(took);
+        self.algorithm.observe(took.as_secs_f64());
     }
 
     pub(crate) fn ended(&self, result: AttemptResult, took: Duration) {
-        self.attempts[result as usize].observe(took);
+        self.attempts[result as usize].inc();
+        self.attempt_times[result as usize].observe(took.as_secs_f64());
     }
 
     /// Counts a pod that got its node `took` after it was queued, at its attempt number `attempts`.
     pub(crate) fn bound(&self, attempts: u32, took: Duration) {
-        let attempts = usize::try_from(attempts)
-            .unwrap_or(ATTEMPTS_MAX)
-            .clamp(1, ATTEMPTS_MAX);
-
-        self.pods[attempts - 1].observe(took);
+        let plus = if attempts >= ATTEMPTS_MAX { "+" } else { "" };
+        let attempts = format!("{}{plus}", attempts.clamp(1, ATTEMPTS_MAX));
+        self.pods.with(&[&attempts]).observe(took.as_secs_f64());
     }
 
     pub(crate) fn set_waiting(&self, waiting: PendingPodCounts) {
-        let PendingPodCounts {
-            active,
-            backoff,
-            unschedulable,
-        } = waiting;
+        let counts = [waiting.active, waiting.backoff, waiting.unschedulable];
 
-        for (gauge, value) in self.waiting.iter().zip([active, backoff, unschedulable]) {
-            gauge.store(value, Ordering::Relaxed);
+        for (gauge, count) in self.waiting.iter().zip(counts) {
+            gauge.set(count.cast_signed());
         }
     }
 }
@@ -119,7 +150,7 @@ impl ControllerMetrics {
 
     /// Adds to a counter. Adding zero makes a series appear.
     pub(crate) fn count(&self, family: &MetricDescriptor, labels: &[&str], number: usize) {
-        self.0.families.record(family, &[], labels, real(number));
+        self.0.families.counter(family, labels).inc_by(number as u64);
     }
 
     /// Adds a value to a histogram with these upper bounds.
@@ -130,7 +161,7 @@ impl ControllerMetrics {
         labels: &[&str],
         value: f64,
     ) {
-        self.0.families.record(family, bounds, labels, value);
+        self.0.families.histogram(family, bounds, labels).observe(value);
     }
 
     /// Adds a gauge until the end of the term. Each scrape calls `read`.
@@ -145,7 +176,7 @@ impl ControllerMetrics {
     /// The page of the controllers.
     #[cfg(test)]
     pub(crate) fn page(&self) -> String {
-        let mut out = MetricsPage::default();
+        let mut out = Scrape::default();
         self.write_controllers(&mut out);
         out.into_string()
     }
@@ -172,150 +203,86 @@ impl ControllerMetrics {
     }
 
     /// Writes the metrics of the controllers: their own, and those of their work queues.
-    pub fn write_controllers(&self, out: &mut MetricsPage) {
+    pub fn write_controllers(&self, out: &mut Scrape) {
         self.0.families.write(out);
-        let visited = "kontiki_cache_visited_objects_total";
 
-        out.family(
-            visited,
-            "counter",
+        out.counter(
+            "kontiki_cache_visited_objects_total",
             "Number of objects that searches in the caches of this process have looked at.",
+            controller_runtime::cache::visited(),
         );
 
-        out.sample(visited, "", controller_runtime::cache::visited());
         let queues = self.queues();
-
-        let counts: Vec<(String, WorkQueueMetrics<'_>)> = queues
+        let counts: Vec<_> = queues
             .iter()
-            .map(|(name, queue)| (format!("name=\"{name}\""), queue.counts()))
+            .map(|(name, queue)| ([("name", *name)], queue.counts()))
             .collect();
 
-        let mut family =
-            |name: &str, kind: &str, help: &str, value: &dyn Fn(&WorkQueueMetrics<'_>) -> f64| {
-                let name = format!("workqueue_{name}");
-                out.family(&name, kind, help);
+        let mut family = |name: &str, kind, help: &str, value: &dyn Fn(&WorkQueueMetrics<'_>) -> f64| {
+            let family = out.family(&format!("workqueue_{name}"), kind, help);
 
-                counts
-                    .iter()
-                    .for_each(|(labels, counts)| out.sample(&name, labels, value(counts)));
-            };
+            for (labels, counts) in &counts {
+                family.add(labels, value(counts));
+            }
+        };
 
         family(
             "adds_total",
-            "counter",
+            MetricType::COUNTER,
             "Number of keys added to the work queue.",
             &|queue| whole(queue.adds),
         );
 
         family(
             "retries_total",
-            "counter",
+            MetricType::COUNTER,
             "Number of keys added for a later time.",
             &|queue| whole(queue.retries),
         );
 
-        family("depth", "gauge", "Number of keys in the work queue.", &|queue| {
-            whole(queue.depth)
-        });
+        family(
+            "depth",
+            MetricType::GAUGE,
+            "Number of keys in the work queue.",
+            &|queue| whole(queue.depth),
+        );
 
         family(
             "unfinished_work_seconds",
-            "gauge",
+            MetricType::GAUGE,
             "Sum of the times of the work in progress.",
             &|queue| queue.working.0.as_secs_f64(),
         );
 
         family(
             "longest_running_processor_seconds",
-            "gauge",
+            MetricType::GAUGE,
             "Longest time of the work in progress.",
             &|queue| queue.working.1.as_secs_f64(),
         );
 
-        out.family(
+        let family = out.histograms(
             "workqueue_queue_duration_seconds",
-            "histogram",
             "Time that keys waited for a worker.",
         );
 
         for (labels, counts) in &counts {
-            counts
-                .waited
-                .write("workqueue_queue_duration_seconds", labels, out);
+            family.add_histogram(labels, counts.waited);
         }
 
-        out.family(
+        let family = out.histograms(
             "workqueue_work_duration_seconds",
-            "histogram",
             "Time that workers needed for a key.",
         );
 
         for (labels, counts) in &counts {
-            counts
-                .worked
-                .write("workqueue_work_duration_seconds", labels, out);
+            family.add_histogram(labels, counts.worked);
         }
     }
 
     /// Writes the metrics of the scheduler.
-    pub fn write_scheduler(&self, out: &mut MetricsPage) {
-        let scheduling = self.scheduling();
-        let name = "scheduler_scheduling_algorithm_duration_seconds";
-        out.family(name, "histogram", "Time to select a node for a pod.");
-        scheduling.algorithm.write(name, "", out);
-        let name = "scheduler_scheduling_attempt_duration_seconds";
-
-        out.family(
-            name,
-            "histogram",
-            "Time to select a node and to bind the pod to it.",
-        );
-
-        for (result, attempts) in RESULTS.iter().zip(&scheduling.attempts) {
-            attempts.write(
-                name,
-                &format!("profile=\"default-scheduler\",result=\"{result}\""),
-                out,
-            );
-        }
-
-        let name = "scheduler_schedule_attempts_total";
-        out.family(name, "counter", "Number of attempts to schedule a pod.");
-
-        for (result, attempts) in RESULTS.iter().zip(&scheduling.attempts) {
-            out.sample(
-                name,
-                &format!("profile=\"default-scheduler\",result=\"{result}\""),
-                attempts.count(),
-            );
-        }
-
-        let name = "scheduler_pod_scheduling_sli_duration_seconds";
-
-        out.family(
-            name,
-            "histogram",
-            "Time from the first attempt for a pod to its binding.",
-        );
-
-        for (at, pods) in scheduling.pods.iter().enumerate() {
-            let plus = if at + 1 == ATTEMPTS_MAX { "+" } else { "" };
-            pods.write(name, &format!("attempts=\"{}{plus}\"", at + 1), out);
-        }
-
-        out.family(
-            "scheduler_pending_pods",
-            "gauge",
-            "Number of pods without a node.",
-        );
-
-        for (queue, gauge) in ["active", "backoff", "unschedulable"]
-            .iter()
-            .zip(&scheduling.waiting)
-        {
-            let value = gauge.load(Ordering::Relaxed);
-            out.sample("scheduler_pending_pods", &format!("queue=\"{queue}\""), value);
-        }
+    pub fn write_scheduler(&self, out: &mut Scrape) {
+        self.scheduling().registry.write(out);
     }
 }
 
@@ -370,7 +337,7 @@ mod tests {
             unschedulable: 3,
         });
 
-        let mut out = MetricsPage::default();
+        let mut out = Scrape::default();
         metrics.write_scheduler(&mut out);
         let text = out.into_string();
 

@@ -18,7 +18,7 @@ use json_tree::{Value, json};
 use listener::{ConnectionTracker, TrackedStream};
 use tokio_util::task::AbortOnDropHandle;
 use values::http_date::dated;
-use values::metrics::MetricsPage;
+use values::metrics::Scrape;
 
 use crate::description::{PATHS, ProxyDescription};
 use crate::events::{PortPurpose, ProxyEvents};
@@ -173,7 +173,7 @@ fn proxy_health(metrics: &ProxyMetrics, is_leaving: bool, path: &str) -> Respons
 fn proxy_page(proxy: &ProxyDescription, metrics: &ProxyMetrics, path: &str) -> Response<String> {
     match path {
         "/metrics" => {
-            let mut page = MetricsPage::default();
+            let mut page = Scrape::default();
             metrics.write(&mut page);
             text(StatusCode::OK, page.into_string())
         }

@@ -2,13 +2,12 @@
 //!
 //! Upstream: `pkg/proxy/metrics`.
 
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, UNIX_EPOCH};
 
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
-use values::metrics::{Histogram, MILLISECONDS, MetricsPage};
+use values::metrics::{Histogram, IntCounter, IntGauge, MILLISECONDS, MetricRegistry, Scrape};
 
 use crate::diff::WithoutLocalBackends;
 use crate::dns::DnsMetrics;
@@ -49,6 +48,7 @@ const fn change_seconds() -> [f64; 80] {
 pub struct ProxyMetrics(Arc<ProxyMetricsInner>);
 
 struct ProxyMetricsInner {
+    registry: MetricRegistry,
     syncs: Histogram,
     changes: Histogram,
     counts: ProxyCounts,
@@ -57,21 +57,20 @@ struct ProxyMetricsInner {
     further: OnceLock<MetricsSource>,
 }
 
-#[derive(Default)]
 struct ProxyCounts {
-    services: AtomicU64,
-    services_pending: AtomicU64,
-    slices: AtomicU64,
-    slices_pending: AtomicU64,
-    failures: AtomicU64,
-    deleted_flows: AtomicU64,
-    without_local_internal: AtomicU64,
-    without_local_external: AtomicU64,
+    services: IntCounter,
+    services_pending: IntGauge,
+    slices: IntCounter,
+    slices_pending: IntGauge,
+    failures: IntCounter,
+    deleted_flows: IntCounter,
+    without_local_internal: IntGauge,
+    without_local_external: IntGauge,
     /// Seconds since 1970.
-    queued_at: AtomicU64,
-    synced_at: AtomicU64,
+    queued_at: IntGauge,
+    synced_at: IntGauge,
     /// By [`HealthPath`]: the checks that have failed, and those that have passed.
-    checks: [[AtomicU64; 2]; 2],
+    checks: [[IntCounter; 2]; 2],
 }
 
 #[derive(Default, Clone, Copy)]
@@ -91,15 +90,26 @@ pub(crate) enum HealthPath {
     Livez,
 }
 
-/// Adds metrics to a page.
-type MetricsSource = Box<dyn Fn(&mut MetricsPage) + Send + Sync>;
+/// Adds metrics to a scrape.
+type MetricsSource = Box<dyn Fn(&mut Scrape) + Send + Sync>;
 
 impl Default for ProxyMetrics {
     fn default() -> Self {
+        let registry = MetricRegistry::default();
+
         Self(Arc::new(ProxyMetricsInner {
-            syncs: Histogram::new(&MILLISECONDS),
-            changes: Histogram::new(&CHANGE_SECONDS),
-            counts: ProxyCounts::default(),
+            syncs: registry.histogram(
+                "kubeproxy_sync_proxy_rules_duration_seconds",
+                "Time to apply changes to the kernel.",
+                &MILLISECONDS,
+            ),
+            changes: registry.histogram(
+                "kubeproxy_network_programming_duration_seconds",
+                "Time from the change of a pod or Service until its rules apply.",
+                &CHANGE_SECONDS,
+            ),
+            counts: ProxyCounts::declare(&registry),
+            registry,
             progress: Mutex::default(),
             dns: Arc::default(),
             further: OnceLock::new(),
@@ -118,18 +128,18 @@ impl ProxyMetrics {
     pub(crate) fn queued(&self, slices: u64, services: usize) {
         let counts = &self.0.counts;
 
-        counts.slices.fetch_add(slices, Relaxed);
-        counts.slices_pending.fetch_add(slices, Relaxed);
-        counts.services_pending.store(services as u64, Relaxed);
-        counts.queued_at.store(seconds_now(), Relaxed);
+        counts.slices.inc_by(slices);
+        counts.slices_pending.add(slices.cast_signed());
+        counts.services_pending.set(services as i64);
+        counts.queued_at.set(seconds_now());
     }
 
     /// Records what an update has left: Services whose rules must change, and whether further steps follow.
     pub(crate) fn set_backlog(&self, services: usize, has_steps: bool) {
-        self.0.counts.services_pending.store(services as u64, Relaxed);
+        self.0.counts.services_pending.set(services as i64);
 
         if !has_steps {
-            self.0.counts.slices_pending.store(0, Relaxed);
+            self.0.counts.slices_pending.set(0);
         }
     }
 
@@ -149,35 +159,35 @@ impl ProxyMetrics {
 
     /// Counts a change of the kernel's rules.
     pub(crate) fn synced(&self, took: Duration, services: usize) {
-        self.0.syncs.observe(took);
-        self.0.counts.services.fetch_add(services as u64, Relaxed);
-        self.0.counts.synced_at.store(seconds_now(), Relaxed);
+        self.0.syncs.observe(took.as_secs_f64());
+        self.0.counts.services.inc_by(services as u64);
+        self.0.counts.synced_at.set(seconds_now());
         self.end_update();
     }
 
     /// Counts a change that the kernel rejected.
     pub(crate) fn failed(&self) {
-        self.0.counts.failures.fetch_add(1, Relaxed);
+        self.0.counts.failures.inc();
         self.begin_update();
     }
 
     pub(crate) fn count_deleted_flows(&self, flows: u64) {
-        self.0.counts.deleted_flows.fetch_add(flows, Relaxed);
+        self.0.counts.deleted_flows.inc_by(flows);
     }
 
     pub(crate) fn set_without_local_backends(&self, frontends: WithoutLocalBackends) {
         self.0
             .counts
             .without_local_internal
-            .store(frontends.internal, Relaxed);
+            .set(frontends.internal.cast_signed());
         self.0
             .counts
             .without_local_external
-            .store(frontends.external, Relaxed);
+            .set(frontends.external.cast_signed());
     }
 
     pub(crate) fn count_check(&self, path: HealthPath, has_passed: bool) {
-        self.0.counts.checks[path as usize][usize::from(has_passed)].fetch_add(1, Relaxed);
+        self.0.counts.checks[path as usize][usize::from(has_passed)].inc();
     }
 
     /// Whether the kernel has rules, and no update has been waiting for long.
@@ -191,7 +201,7 @@ impl ProxyMetrics {
 
     /// When the kernel has last accepted rules, in seconds since 1970.
     pub(crate) fn synced_at(&self) -> u64 {
-        self.0.counts.synced_at.load(Relaxed)
+        self.0.counts.synced_at.get().cast_unsigned()
     }
 
     fn progress(&self) -> MutexGuard<'_, UpdateProgress> {
@@ -202,32 +212,19 @@ impl ProxyMetrics {
         self.0.dns.clone()
     }
 
-    /// Shows the metrics of the ingress proxy on the same page.
+    /// Shows the metrics of the ingress proxy at the same endpoint.
     pub fn include(&self, writer: MetricsSource) {
         self.0.further.get_or_init(|| writer);
     }
 
     /// Counts a change of endpoints that took effect `took` after its cause.
     pub(crate) fn changed(&self, took: Duration) {
-        self.0.changes.observe(took);
+        self.0.changes.observe(took.as_secs_f64());
     }
 
     /// Writes the metrics. Each sync applies the rules of both address families, so the label `ip_family` is missing.
-    pub fn write(&self, out: &mut MetricsPage) {
-        let name = "kubeproxy_sync_proxy_rules_duration_seconds";
-        out.family(name, "histogram", "Time to apply changes to the kernel.");
-        self.0.syncs.write(name, "", out);
-        let name = "kubeproxy_network_programming_duration_seconds";
-
-        out.family(
-            name,
-            "histogram",
-            "Time from the change of a pod or Service until its rules apply.",
-        );
-
-        self.0.changes.write(name, "", out);
-
-        self.0.counts.write(out);
+    pub fn write(&self, out: &mut Scrape) {
+        self.0.registry.write(out);
         self.0.dns.write(out);
 
         if let Some(further) = self.0.further.get() {
@@ -237,96 +234,55 @@ impl ProxyMetrics {
 }
 
 impl ProxyCounts {
-    fn write(&self, out: &mut MetricsPage) {
-        for (name, kind, help, value) in [
-            (
-                "last_timestamp_seconds",
-                "gauge",
-                "When changes were last applied.",
-                &self.synced_at,
-            ),
-            (
-                "last_queued_timestamp_seconds",
-                "gauge",
-                "When changes were last collected.",
-                &self.queued_at,
-            ),
-            (
-                "service_changes_total",
-                "counter",
-                "Changes of the rules of a Service.",
-                &self.services,
-            ),
-            (
-                "service_changes_pending",
-                "gauge",
-                "Services whose changes the kernel does not have yet.",
-                &self.services_pending,
-            ),
-            (
-                "endpoint_changes_total",
-                "counter",
-                "Changes of EndpointSlices.",
-                &self.slices,
-            ),
-            (
-                "endpoint_changes_pending",
-                "gauge",
-                "Changes of EndpointSlices that wait for an update.",
-                &self.slices_pending,
-            ),
-            (
-                "nftables_sync_failures_total",
-                "counter",
-                "Changes that the kernel rejected.",
-                &self.failures,
-            ),
-        ] {
-            let name = format!("kubeproxy_sync_proxy_rules_{name}");
-            out.family(&name, kind, help);
-            out.sample(&name, "", value.load(Relaxed));
-        }
+    fn declare(registry: &MetricRegistry) -> Self {
+        let counter =
+            |name: &str, help| registry.counter(&format!("kubeproxy_sync_proxy_rules_{name}"), help);
+        let gauge = |name: &str, help| registry.gauge(&format!("kubeproxy_sync_proxy_rules_{name}"), help);
 
-        let name = "kubeproxy_sync_proxy_rules_no_local_endpoints_total";
-        out.family(
-            name,
-            "gauge",
+        let without_local = registry.gauges(
+            "kubeproxy_sync_proxy_rules_no_local_endpoints_total",
             "Ports of Services with the policy Local and endpoints only on other nodes.",
-        );
-        out.sample(
-            name,
-            r#"traffic_policy="internal""#,
-            self.without_local_internal.load(Relaxed),
-        );
-        out.sample(
-            name,
-            r#"traffic_policy="external""#,
-            self.without_local_external.load(Relaxed),
+            &["traffic_policy"],
         );
 
-        let name = "kubeproxy_conntrack_reconciler_deleted_entries_total";
-        out.family(
-            name,
-            "counter",
-            "UDP flows that were deleted from connection tracking.",
-        );
-        out.sample(name, "", self.deleted_flows.load(Relaxed));
+        let checks = |name| {
+            let counters = registry.counters(name, "Health checks by their status code.", &["code"]);
+            ["503", "200"].map(|code| counters.with(&[code]))
+        };
 
-        for (name, path) in [
-            ("kubeproxy_proxy_healthz_total", HealthPath::Healthz),
-            ("kubeproxy_proxy_livez_total", HealthPath::Livez),
-        ] {
-            let [failed, passed] = &self.checks[path as usize];
-
-            out.family(name, "counter", "Health checks by their status code.");
-            out.sample(name, r#"code="200""#, passed.load(Relaxed));
-            out.sample(name, r#"code="503""#, failed.load(Relaxed));
+        Self {
+            services: counter("service_changes_total", "Changes of the rules of a Service."),
+            services_pending: gauge(
+                "service_changes_pending",
+                "Services whose changes the kernel does not have yet.",
+            ),
+            slices: counter("endpoint_changes_total", "Changes of EndpointSlices."),
+            slices_pending: gauge(
+                "endpoint_changes_pending",
+                "Changes of EndpointSlices that wait for an update.",
+            ),
+            failures: counter(
+                "nftables_sync_failures_total",
+                "Changes that the kernel rejected.",
+            ),
+            deleted_flows: registry.counter(
+                "kubeproxy_conntrack_reconciler_deleted_entries_total",
+                "UDP flows that were deleted from connection tracking.",
+            ),
+            without_local_internal: without_local.with(&["internal"]),
+            without_local_external: without_local.with(&["external"]),
+            queued_at: gauge(
+                "last_queued_timestamp_seconds",
+                "When changes were last collected.",
+            ),
+            synced_at: gauge("last_timestamp_seconds", "When changes were last applied."),
+            checks: ["kubeproxy_proxy_healthz_total", "kubeproxy_proxy_livez_total"].map(checks),
         }
     }
 }
 
-fn seconds_now() -> u64 {
-    UNIX_EPOCH.elapsed().unwrap_or_default().as_secs()
+fn seconds_now() -> i64 {
+    UNIX_EPOCH.elapsed().unwrap_or_default().as_secs().cast_signed()
 }
 
 #[cfg(test)]

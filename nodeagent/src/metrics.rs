@@ -5,8 +5,6 @@
 pub(crate) mod evictions;
 pub(crate) mod probes;
 
-use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -16,7 +14,7 @@ use parking_lot::Mutex;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use tokio_util::sync::CancellationToken;
-use values::metrics::{DEFAULT, Histogram, MetricsPage};
+use values::metrics::{DEFAULT_BUCKETS, Histogram, IntCounter, LabeledMetric, MetricRegistry, Scrape};
 
 use self::evictions::{EvictionCause, EvictionCounts};
 use self::probes::{ProbeCounts, ProbeMetrics};
@@ -91,15 +89,17 @@ struct AgentMetricsInner {
     cgroups: OnceLock<Arc<Cgroups>>,
     /// The end of the serving certificate.
     expiry: Mutex<Option<Timestamp>>,
-    operations: [OperationMetrics; OPERATIONS.len()],
+    registry: MetricRegistry,
+    operations: LabeledMetric<IntCounter>,
+    operation_errors: LabeledMetric<IntCounter>,
+    operation_times: LabeledMetric<Histogram>,
     lists: Histogram,
     /// The end of the last list that succeeded.
     listed_at: Mutex<Option<Instant>>,
-    /// Numbers of ended containers by their labels.
-    terminations: Mutex<BTreeMap<String, u64>>,
+    terminations: LabeledMetric<IntCounter>,
     /// Starts of pods with a user namespace, and failures of such pods.
-    user_namespaces: [AtomicU64; 2],
-    rounds: [Histogram; SyncPodType::NAMES.len()],
+    user_namespaces: [IntCounter; 2],
+    rounds: LabeledMetric<Histogram>,
     starts: Histogram,
     probes: ProbeMetrics,
     evictions: EvictionCounts,
@@ -119,11 +119,6 @@ struct RunningNode {
     pods: PodTable,
 }
 
-struct OperationMetrics {
-    errors: AtomicU64,
-    durations: Histogram,
-}
-
 /// The kind of a round of actions for a pod.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SyncPodType {
@@ -141,24 +136,64 @@ impl SyncPodType {
 
 impl Default for AgentMetrics {
     fn default() -> Self {
-        let operation = || OperationMetrics {
-            errors: AtomicU64::new(0),
-            durations: Histogram::new(&CALL_SECONDS),
-        };
+        let registry = MetricRegistry::default();
+        let by_operation = ["operation_type"];
 
         Self(Arc::new(AgentMetricsInner {
             node: OnceLock::new(),
             cgroups: OnceLock::new(),
             expiry: Mutex::default(),
-            operations: std::array::from_fn(|_| operation()),
-            lists: Histogram::new(&DEFAULT),
+            operations: registry.counters(
+                "kubelet_runtime_operations_total",
+                "Number of calls of the container runtime.",
+                &by_operation,
+            ),
+            operation_errors: registry.counters(
+                "kubelet_runtime_operations_errors_total",
+                "Number of failed calls of the container runtime.",
+                &by_operation,
+            ),
+            operation_times: registry.histograms(
+                "kubelet_runtime_operations_duration_seconds",
+                "Time of the calls of the container runtime.",
+                &by_operation,
+                &CALL_SECONDS,
+            ),
+            lists: registry.histogram(
+                "kubelet_pleg_relist_duration_seconds",
+                "Time to list all sandboxes and containers.",
+                DEFAULT_BUCKETS,
+            ),
             listed_at: Mutex::default(),
-            terminations: Mutex::default(),
-            user_namespaces: Default::default(),
-            rounds: std::array::from_fn(|_| Histogram::new(&DEFAULT)),
-            starts: Histogram::new(&START_SECONDS),
+            terminations: registry.counters(
+                "kubelet_terminated_containers_total",
+                "Number of containers that have ended.",
+                &["container_type", "exit_code", "reason"],
+            ),
+            user_namespaces: [
+                registry.counter(
+                    "kubelet_started_user_namespaced_pods_total",
+                    "Number of starts of pods with a user namespace.",
+                ),
+                registry.counter(
+                    "kubelet_started_user_namespaced_pods_errors_total",
+                    "Number of failed starts in such pods.",
+                ),
+            ],
+            rounds: registry.histograms(
+                "kubelet_pod_worker_duration_seconds",
+                "Time of a round of actions for a pod.",
+                &by_operation,
+                DEFAULT_BUCKETS,
+            ),
+            starts: registry.histogram(
+                "kubelet_pod_start_duration_seconds",
+                "Time from the assignment of a pod until it runs.",
+                &START_SECONDS,
+            ),
             probes: ProbeMetrics::default(),
-            evictions: EvictionCounts::default(),
+            evictions: EvictionCounts::declare(&registry),
+            registry,
             rates: CpuRates::default(),
             demand: RecentUsageRequests::default(),
             sizes: DiskUsageCache::default(),
@@ -225,18 +260,19 @@ impl AgentMetrics {
     pub(crate) fn called(&self, method: &str, failed: bool, took: Duration) {
         let name = method.rsplit('/').next().unwrap_or_default();
 
-        let Some(at) = OPERATIONS.iter().position(|(known, _)| *known == name) else {
+        let Some((_, operation)) = OPERATIONS.iter().find(|(known, _)| *known == name) else {
             return;
         };
 
-        let operation = &self.0.operations[at];
-        operation.errors.fetch_add(u64::from(failed), Ordering::Relaxed);
-        operation.durations.observe(took);
+        let labels = [*operation];
+        self.0.operations.with(&labels).inc();
+        self.0.operation_errors.with(&labels).inc_by(u64::from(failed));
+        self.0.operation_times.with(&labels).observe(took.as_secs_f64());
     }
 
     /// Counts a list of all sandboxes and containers that has succeeded.
     pub(crate) fn listed(&self, took: Duration) {
-        self.0.lists.observe(took);
+        self.0.lists.observe(took.as_secs_f64());
         *self.0.listed_at.lock() = Some(Instant::now());
     }
 
@@ -252,7 +288,7 @@ impl AgentMetrics {
             .as_ref()
             .is_some_and(|spec| spec.host_users == Some(false))
         {
-            self.0.user_namespaces[usize::from(is_failure)].fetch_add(1, Ordering::Relaxed);
+            self.0.user_namespaces[usize::from(is_failure)].inc();
         }
     }
 
@@ -287,24 +323,23 @@ impl AgentMetrics {
                     .unwrap_or_default()
                     .replace(|one: char| !one.is_ascii_alphanumeric(), "");
 
-                let labels = format!(
-                    "container_type=\"{kind}\",exit_code=\"{}\",reason=\"{reason}\"",
-                    end.exit_code
-                );
-
-                *self.0.terminations.lock().entry(labels).or_default() += 1;
+                let exit_code = end.exit_code.to_string();
+                self.0.terminations.with(&[kind, &exit_code, &reason]).inc();
             }
         }
     }
 
     /// Counts a round of actions for a pod.
     pub(crate) fn worked(&self, work: SyncPodType, took: Duration) {
-        self.0.rounds[work as usize].observe(took);
+        self.0
+            .rounds
+            .with(&[SyncPodType::NAMES[work as usize]])
+            .observe(took.as_secs_f64());
     }
 
     /// Counts a pod that runs `took` after the agent saw it.
     pub(crate) fn started(&self, took: Duration) {
-        self.0.starts.observe(took);
+        self.0.starts.observe(took.as_secs_f64());
     }
 
     /// Counts the eviction of a pod.
@@ -313,58 +348,17 @@ impl AgentMetrics {
     }
 
     /// Writes the metrics.
-    pub fn write(&self, out: &mut MetricsPage) {
+    pub fn write(&self, out: &mut Scrape) {
         self.write_node(out);
-        self.write_operations(out);
-        let name = "kubelet_pleg_relist_duration_seconds";
-        out.family(name, "histogram", "Time to list all sandboxes and containers.");
-        self.0.lists.write(name, "", out);
-        let name = "kubelet_pod_worker_duration_seconds";
-        out.family(name, "histogram", "Time of a round of actions for a pod.");
-
-        for (work, rounds) in SyncPodType::NAMES.iter().zip(&self.0.rounds) {
-            rounds.write(name, &format!("operation_type=\"{work}\""), out);
-        }
-
-        let name = "kubelet_pod_start_duration_seconds";
-
-        out.family(
-            name,
-            "histogram",
-            "Time from the assignment of a pod until it runs.",
-        );
-
-        self.0.starts.write(name, "", out);
-        self.0.evictions.write(out);
+        self.0.registry.write(out);
         let expiry = *self.0.expiry.lock();
 
         if let Some(expiry) = expiry {
-            let name = "kubelet_certificate_manager_server_ttl_seconds";
-            out.family(name, "gauge", "Remaining lifetime of the serving certificate.");
-            out.sample(name, "", expiry.duration_since(Timestamp::now()).as_secs());
-        }
-
-        let name = "kubelet_terminated_containers_total";
-        out.family(name, "counter", "Number of containers that have ended.");
-
-        for (labels, count) in self.0.terminations.lock().iter() {
-            out.sample(name, labels, count);
-        }
-
-        let families = [
-            (
-                "kubelet_started_user_namespaced_pods_total",
-                "Number of starts of pods with a user namespace.",
-            ),
-            (
-                "kubelet_started_user_namespaced_pods_errors_total",
-                "Number of failed starts in such pods.",
-            ),
-        ];
-
-        for ((name, help), count) in families.into_iter().zip(&self.0.user_namespaces) {
-            out.family(name, "counter", help);
-            out.sample(name, "", count.load(Ordering::Relaxed));
+            out.gauge(
+                "kubelet_certificate_manager_server_ttl_seconds",
+                "Remaining lifetime of the serving certificate.",
+                expiry.duration_since(Timestamp::now()).as_secs(),
+            );
         }
 
         ::controller_runtime::panics::write(out);
@@ -437,43 +431,39 @@ impl AgentMetrics {
     }
 
     /// Writes the resource usage of the containers, with the names of cAdvisor. Reads several files for each container.
-    pub fn write_containers(&self, out: &mut MetricsPage) {
+    pub fn write_containers(&self, out: &mut Scrape) {
         self.usage(|source| usage::cadvisor::write(source, out));
     }
 
     /// Writes CPU and memory of the node, pods and containers.
-    pub(crate) fn write_resources(&self, out: &mut MetricsPage) {
+    pub(crate) fn write_resources(&self, out: &mut Scrape) {
         self.usage(|source| usage::resource::write(&source.read(Timestamp::now()), out));
     }
 
     /// Writes the results of probes.
-    pub(crate) fn write_probes(&self, out: &mut MetricsPage) {
-        let name = "process_start_time_seconds";
-        out.family(name, "gauge", "Start of the node agent in seconds since 1970.");
-        out.sample(name, "", self.0.began.as_duration().as_secs_f64());
+    pub(crate) fn write_probes(&self, out: &mut Scrape) {
+        let began = self.0.began.as_duration().as_secs_f64();
+        let help = "Start of the node agent in seconds since 1970.";
+        out.gauge("process_start_time_seconds", help, began);
         self.0.probes.write(out);
     }
 
-    fn write_node(&self, out: &mut MetricsPage) {
+    fn write_node(&self, out: &mut Scrape) {
         let Some(RunningNode { name, pods, .. }) = self.0.node.get() else {
             return;
         };
 
-        out.family("kubelet_node_name", "gauge", "The name of the node, as a label.");
-        out.sample("kubelet_node_name", &format!("node=\"{name}\""), 1);
+        let family = out.gauges("kubelet_node_name", "The name of the node, as a label.");
+        family.add(&[("node", name)], 1);
+
         let counts = pods.counts();
-
-        out.family(
+        out.gauge(
             "kubelet_running_pods",
-            "gauge",
             "Number of pods with a running sandbox.",
+            counts.pods,
         );
-
-        out.sample("kubelet_running_pods", "", counts.pods);
-
-        out.family(
+        let family = out.gauges(
             "kubelet_running_containers",
-            "gauge",
             "Number of containers by their state.",
         );
 
@@ -483,45 +473,8 @@ impl AgentMetrics {
             ("created", counts.of(RuntimeContainerState::Created)),
             ("unknown", counts.of(RuntimeContainerState::Unknown)),
         ] {
-            out.sample(
-                "kubelet_running_containers",
-                &format!("container_state=\"{state}\""),
-                count,
-            );
+            family.add(&[("container_state", state)], count);
         }
-    }
-
-    fn write_operations(&self, out: &mut MetricsPage) {
-        let used: Vec<(String, &OperationMetrics)> = OPERATIONS
-            .iter()
-            .zip(&self.0.operations)
-            .filter(|(_, operation)| operation.durations.count() > 0)
-            .map(|((_, name), operation)| (format!("operation_type=\"{name}\""), operation))
-            .collect();
-
-        let name = "kubelet_runtime_operations_total";
-        out.family(name, "counter", "Number of calls of the container runtime.");
-
-        used.iter()
-            .for_each(|(labels, operation)| out.sample(name, labels, operation.durations.count()));
-
-        let name = "kubelet_runtime_operations_errors_total";
-
-        out.family(
-            name,
-            "counter",
-            "Number of failed calls of the container runtime.",
-        );
-
-        for (labels, operation) in &used {
-            out.sample(name, labels, operation.errors.load(Ordering::Relaxed));
-        }
-
-        let name = "kubelet_runtime_operations_duration_seconds";
-        out.family(name, "histogram", "Time of the calls of the container runtime.");
-
-        used.iter()
-            .for_each(|(labels, operation)| operation.durations.write(name, labels, out));
     }
 }
 
@@ -543,7 +496,7 @@ mod tests {
         metrics.called("/runtime.v1.RuntimeService/Unknown", true, Duration::from_secs(1));
         metrics.worked(SyncPodType::Kill, Duration::from_secs(1));
         metrics.evicted(EvictionCause::VolumeLimit);
-        let mut out = MetricsPage::default();
+        let mut out = Scrape::default();
         metrics.write(&mut out);
         let text = out.into_string();
 
@@ -571,7 +524,7 @@ mod tests {
             params.not_after = rcgen::date_time_ymd(year, 1, 1);
             let key = rcgen::KeyPair::generate().expect("a key");
             metrics.set_certificate(&params.self_signed(&key).expect("a certificate").pem());
-            let mut out = MetricsPage::default();
+            let mut out = Scrape::default();
             metrics.write(&mut out);
             let text = out.into_string();
 

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
-use values::metrics::Histogram;
+use values::metrics::{Histogram, MetricRegistry};
 
 /// From 0.25 ms, each bound twice the one before.
 const BOUNDS: [f64; 16] = [
@@ -27,6 +27,8 @@ const RELAPSE_MAX: Duration = Duration::from_secs(12);
 /// The observations since this member started.
 #[derive(Debug)]
 pub struct RaftMetrics {
+    /// Has the histograms, for a scrape.
+    pub registry: MetricRegistry,
     /// The time to write and sync one group of log entries.
     pub fsync: Histogram,
     /// The time until an entry is durable on this member, including its wait for the previous group.
@@ -126,12 +128,19 @@ impl ElectionCause {
 
 impl Default for RaftMetrics {
     fn default() -> Self {
-        let [fsync, append, replicate] = [(); 3].map(|()| Histogram::new(&BOUNDS));
+        let registry = MetricRegistry::default();
+        let durations = |word: &str, help| {
+            registry.histogram(&format!("kontiki_raft_{word}_duration_seconds"), help, &BOUNDS)
+        };
 
         Self {
-            fsync,
-            append,
-            replicate,
+            fsync: durations("fsync", "Time to write and sync a group of log entries."),
+            append: durations("append", "Time until an entry is durable on this server."),
+            replicate: durations(
+                "replicate",
+                "Time from a proposal until the leader has applied it.",
+            ),
+            registry,
             leaders: Mutex::default(),
             disk: Mutex::default(),
         }
@@ -184,7 +193,7 @@ impl RaftMetrics {
     }
 
     pub(crate) fn on_sync(&self, took: Duration) {
-        self.fsync.observe(took);
+        self.fsync.observe(took.as_secs_f64());
         let mut disk = self.disk();
 
         if disk.syncs.len() == SYNCS_MAX {

@@ -11,7 +11,7 @@ use kontiki_cluster::peers::ClusterPeers;
 use kontiki_health::status::{HealthReporter, ServerParts};
 use kontiki_volumes::backups;
 use kontiki_volumes::inventory::DecryptingView;
-use values::metrics::MetricsPage;
+use values::metrics::Scrape;
 
 use super::ServerConfig;
 
@@ -49,7 +49,7 @@ impl EmbeddingProgram for VolumeMetricsReporter {
         self.0.status(client)
     }
 
-    fn metrics(&self, out: &mut MetricsPage) {
+    fn metrics(&self, out: &mut Scrape) {
         self.0.metrics(out);
 
         if let Some(keys) = &self.1 {

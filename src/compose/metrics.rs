@@ -34,7 +34,7 @@ impl MetricsByComponent {
 
 #[cfg(test)]
 mod tests {
-    use values::metrics::MetricsPage;
+    use values::metrics::Scrape;
 
     use super::*;
 
@@ -66,7 +66,7 @@ mod tests {
         let pages = MetricsByComponent::default().pages(true);
 
         for (component, names) in METRICS {
-            let mut out = MetricsPage::default();
+            let mut out = Scrape::default();
             assert!(pages(component, &mut out), "{component}");
             let text = out.into_string();
 
@@ -79,7 +79,7 @@ mod tests {
         }
 
         assert!(
-            !MetricsByComponent::default().pages(false)("kubelet", &mut MetricsPage::default()),
+            !MetricsByComponent::default().pages(false)("kubelet", &mut Scrape::default()),
             "no worker node"
         );
     }

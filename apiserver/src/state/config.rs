@@ -111,7 +111,7 @@ pub trait EmbeddingProgram: Send + Sync {
     fn status(&self, client: crate::state::local::LoopbackClient) -> BoxFuture<'_, Tree>;
 
     /// Adds metrics to the page of the API server.
-    fn metrics(&self, out: &mut values::metrics::MetricsPage);
+    fn metrics(&self, out: &mut values::metrics::Scrape);
 
     /// Whether other servers can join this one. Only then does the feature level limit the settings.
     fn has_peers(&self) -> bool {
@@ -121,7 +121,7 @@ pub trait EmbeddingProgram: Send + Sync {
 
 /// Writes the metrics of a component, given by upstream's name such as `kube-scheduler`. Returns `false` if this process does
 /// not run it.
-pub type ComponentMetrics = Arc<dyn Fn(&str, &mut values::metrics::MetricsPage) -> bool + Send + Sync>;
+pub type ComponentMetrics = Arc<dyn Fn(&str, &mut values::metrics::Scrape) -> bool + Send + Sync>;
 
 /// Returns the reason against each node for the pod with a namespace and a name; `None` while no scheduler runs. It may block.
 pub type SchedulingReport = Arc<dyn Fn(&str, &str) -> Option<Tree> + Send + Sync>;

@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use values::metrics::{MetricsPage, label};
+use values::metrics::{Histogram, IntCounter, LabeledMetric, MetricRegistry, Scrape};
 
-/// Series of one family. Later ones are not counted, because a label such as a namespace has no bound of its own.
+/// Series of one metric. Later ones are not counted, because a label such as a namespace has no bound of its own.
 const SERIES_MAX: usize = 1000;
 
 /// The description of a metric.
@@ -18,20 +18,6 @@ pub(crate) struct MetricDescriptor {
     pub(crate) help: &'static str,
     /// Names of the labels, in alphabetical order. Each use gives their values in this order.
     pub(crate) labels: &'static [&'static str],
-}
-
-impl MetricDescriptor {
-    fn series(&self, values: &[impl AsRef<str>]) -> String {
-        debug_assert_eq!(values.len(), self.labels.len(), "labels of {}", self.name);
-
-        let pairs = self
-            .labels
-            .iter()
-            .zip(values)
-            .map(|(name, value)| label(name, value.as_ref()));
-
-        pairs.collect::<Vec<String>>().join(",")
-    }
 }
 
 /// The values of the labels, and the value, of each series of a gauge.
@@ -43,58 +29,49 @@ type GaugeSampler = (
 );
 
 /// The counters, histograms and gauges of all controllers.
-#[derive(Default)]
 pub(super) struct MetricFamilies {
-    counted: Mutex<BTreeMap<&'static str, CumulativeFamily>>,
+    registry: MetricRegistry,
+    counters: Mutex<BTreeMap<&'static str, LabeledMetric<IntCounter>>>,
+    histograms: Mutex<BTreeMap<&'static str, LabeledMetric<Histogram>>>,
     gauges: Mutex<Vec<GaugeSampler>>,
 }
 
-/// A counter, or a histogram if it has bounds.
-struct CumulativeFamily {
-    help: &'static str,
-    bounds: &'static [f64],
-    series: BTreeMap<String, CumulativeSeries>,
-}
-
-#[derive(Default)]
-struct CumulativeSeries {
-    sum: f64,
-    count: u64,
-    /// For each bound, the number of values up to it.
-    buckets: Vec<u64>,
+impl Default for MetricFamilies {
+    fn default() -> Self {
+        Self {
+            registry: MetricRegistry::with_series_max(SERIES_MAX),
+            counters: Mutex::default(),
+            histograms: Mutex::default(),
+            gauges: Mutex::default(),
+        }
+    }
 }
 
 impl MetricFamilies {
-    pub(super) fn record(
+    pub(super) fn counter(&self, metric: &MetricDescriptor, labels: &[&str]) -> IntCounter {
+        let declare = || self.registry.counters(metric.name, metric.help, metric.labels);
+        self.counters
+            .lock()
+            .entry(metric.name)
+            .or_insert_with(declare)
+            .with(labels)
+    }
+
+    pub(super) fn histogram(
         &self,
-        family: &MetricDescriptor,
+        metric: &MetricDescriptor,
         bounds: &'static [f64],
         labels: &[&str],
-        value: f64,
-    ) {
-        let labels = family.series(labels);
-        let mut counted = self.counted.lock();
-
-        let new = || CumulativeFamily {
-            help: family.help,
-            bounds,
-            series: BTreeMap::new(),
+    ) -> Histogram {
+        let declare = || {
+            self.registry
+                .histograms(metric.name, metric.help, metric.labels, bounds)
         };
-
-        let all = &mut counted.entry(family.name).or_insert_with(new).series;
-
-        if all.len() >= SERIES_MAX && !all.contains_key(&labels) {
-            return;
-        }
-
-        let series = all.entry(labels).or_default();
-        series.sum += value;
-        series.count += 1;
-        series.buckets.resize(bounds.len(), 0);
-
-        for (bucket, bound) in series.buckets.iter_mut().zip(bounds) {
-            *bucket += u64::from(value <= *bound);
-        }
+        self.histograms
+            .lock()
+            .entry(metric.name)
+            .or_insert_with(declare)
+            .with(labels)
     }
 
     pub(super) fn add_gauge(&self, gauge: GaugeSampler) {
@@ -108,40 +85,21 @@ impl MetricFamilies {
         self.gauges.lock().clear();
     }
 
-    pub(super) fn write(&self, out: &mut MetricsPage) {
-        for (name, counted) in self.counted.lock().iter() {
-            counted.write(name, out);
-        }
-
+    pub(super) fn write(&self, out: &mut Scrape) {
+        self.registry.write(out);
         let gauges = self.gauges.lock().clone();
 
-        for (family, read) in gauges {
-            out.family(family.name, "gauge", family.help);
+        for (metric, read) in gauges {
+            let family = out.gauges(metric.name, metric.help);
 
-            for (labels, value) in read().into_iter().take(SERIES_MAX) {
-                out.sample(family.name, &family.series(&labels), value);
+            for (values, value) in read().into_iter().take(SERIES_MAX) {
+                let labels = metric
+                    .labels
+                    .iter()
+                    .copied()
+                    .zip(values.iter().map(String::as_str));
+                family.add(&Vec::from_iter(labels), value);
             }
-        }
-    }
-}
-
-impl CumulativeFamily {
-    fn write(&self, name: &str, out: &mut MetricsPage) {
-        if self.bounds.is_empty() {
-            out.family(name, "counter", self.help);
-
-            self.series
-                .iter()
-                .for_each(|(labels, series)| out.sample(name, labels, series.sum));
-
-            return;
-        }
-
-        out.family(name, "histogram", self.help);
-
-        for (labels, series) in &self.series {
-            let buckets = self.bounds.iter().copied().zip(series.buckets.iter().copied());
-            out.histogram(name, labels, buckets, series.sum, series.count);
         }
     }
 }

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use tokio::sync::Notify;
 use tokio::time::Instant;
-use values::metrics::{Histogram, NANOSECONDS};
+use values::metrics::{Histogram, NANOSECONDS, new_histogram};
 
 use crate::fair_queue::FairQueue;
 use crate::metadata::ObjectKey;
@@ -96,8 +96,8 @@ impl WorkQueue {
             changed: Notify::new(),
             adds: AtomicU64::new(0),
             retries: AtomicU64::new(0),
-            waited: Histogram::new(&NANOSECONDS),
-            worked: Histogram::new(&NANOSECONDS),
+            waited: new_histogram(&NANOSECONDS),
+            worked: new_histogram(&NANOSECONDS),
         };
 
         WorkQueue {
@@ -191,7 +191,9 @@ impl WorkQueue {
                 if let Some((key, added)) = state.take(now) {
                     let more = state.waiting() > 0;
                     drop(state);
-                    self.shared.waited.observe(now.saturating_duration_since(added));
+                    self.shared
+                        .waited
+                        .observe(now.saturating_duration_since(added).as_secs_f64());
 
                     // One notification may have been stored for several keys.
                     if more {
@@ -229,7 +231,7 @@ impl WorkQueue {
         };
 
         if let Some(taken) = taken {
-            self.shared.worked.observe(taken.elapsed());
+            self.shared.worked.observe(taken.elapsed().as_secs_f64());
         }
 
         if again {
@@ -443,16 +445,8 @@ mod tests {
         assert_eq!((counts.adds, counts.retries, counts.depth), (2, 1, 1));
         assert_eq!(counts.working, (Duration::from_secs(3), Duration::from_secs(3)));
         queue.done(&a());
-        let mut out = values::metrics::MetricsPage::default();
-        queue.counts().waited.write("waited", "", &mut out);
-        queue.counts().worked.write("worked", "", &mut out);
-        let text = out.into_string();
-
-        assert!(
-            text.contains("waited_sum 2\n") && text.contains("worked_sum 3\n"),
-            "{text}"
-        );
-
+        assert_eq!(queue.counts().waited.get_sample_sum(), 2.0);
+        assert_eq!(queue.counts().worked.get_sample_sum(), 3.0);
         assert_eq!(queue.counts().working.0, Duration::ZERO);
     }
 

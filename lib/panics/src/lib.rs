@@ -22,7 +22,7 @@ use futures::FutureExt as _;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-use values::metrics::{MetricsPage, label};
+use values::metrics::Scrape;
 
 pub use quarantine::{Quarantine, set_aside};
 
@@ -164,17 +164,14 @@ pub fn series() -> Vec<(&'static str, u64)> {
 }
 
 /// Writes the metric with the panics of this process.
-pub fn write(out: &mut MetricsPage) {
-    let name = "kontiki_panics_total";
-
-    out.family(
-        name,
-        "counter",
+pub fn write(scrape: &mut Scrape) {
+    let family = scrape.counters(
+        "kontiki_panics_total",
         "Panics that ended a piece of work in this process.",
     );
 
     for (component, count) in counts().iter() {
-        out.sample(name, &label("component", component), count);
+        family.add(&[("component", component)], *count);
     }
 }
 
@@ -241,11 +238,12 @@ mod tests {
 
         assert_eq!(result.await, "done");
         assert_eq!(starts, [0, 1, 3, 7, 15, 31, 63, 123, 183, 784]);
-        let mut page = MetricsPage::default();
-        write(&mut page);
+        let mut scrape = Scrape::default();
+        write(&mut scrape);
 
         assert!(
-            page.into_string()
+            scrape
+                .into_string()
                 .contains("kontiki_panics_total{component=\"doubling\"} 9\n")
         );
     }

@@ -3,62 +3,54 @@
 pub mod memory;
 
 use k8s::version::{MAJOR, MINOR};
-use values::metrics::MetricsPage;
+use values::metrics::Scrape;
 
 /// USER_HZ, which is 100 on Linux independent of the kernel's timer frequency.
 const TICKS_A_SECOND: f64 = 100.0;
 
 /// Writes the metrics of the process. Without procfs, only some of them are written.
-pub fn write(version: &str, out: &mut MetricsPage) {
-    out.family("kubernetes_build_info", "gauge", "Version of this program.");
-
-    out.sample(
-        "kubernetes_build_info",
-        &format!("git_version=\"{version}\",major=\"{MAJOR}\",minor=\"{MINOR}\""),
+pub fn write(version: &str, scrape: &mut Scrape) {
+    let major = MAJOR.to_string();
+    let minor = MINOR.to_string();
+    let build = scrape.gauges("kubernetes_build_info", "Version of this program.");
+    build.add(
+        &[("git_version", version), ("major", &major), ("minor", &minor)],
         1,
     );
 
     if let Ok(runtime) = tokio::runtime::Handle::try_current() {
-        out.family(
-            "go_goroutines",
-            "gauge",
-            "Number of tasks, which correspond to goroutines.",
-        );
-
-        out.sample("go_goroutines", "", runtime.metrics().num_alive_tasks());
+        let help = "Number of tasks, which correspond to goroutines.";
+        scrape.gauge("go_goroutines", help, runtime.metrics().num_alive_tasks());
     }
 
     let Some(usage) = ProcessUsage::now() else { return };
 
-    out.family(
+    scrape.counter(
         "process_cpu_seconds_total",
-        "counter",
         "User and system CPU time.",
+        usage.cpu_seconds,
     );
-
-    out.sample("process_cpu_seconds_total", "", usage.cpu_seconds);
-    out.family("process_resident_memory_bytes", "gauge", "Resident memory.");
-    out.sample("process_resident_memory_bytes", "", usage.resident_bytes);
-    out.family("process_virtual_memory_bytes", "gauge", "Virtual memory.");
-    out.sample("process_virtual_memory_bytes", "", usage.virtual_bytes);
-    out.family("process_open_fds", "gauge", "Open file descriptors.");
-    out.sample("process_open_fds", "", usage.descriptors);
-
-    out.family(
+    scrape.gauge(
+        "process_resident_memory_bytes",
+        "Resident memory.",
+        usage.resident_bytes,
+    );
+    scrape.gauge(
+        "process_virtual_memory_bytes",
+        "Virtual memory.",
+        usage.virtual_bytes,
+    );
+    scrape.gauge("process_open_fds", "Open file descriptors.", usage.descriptors);
+    scrape.gauge(
         "process_max_fds",
-        "gauge",
         "Highest number of open file descriptors.",
+        usage.descriptors_max,
     );
-
-    out.sample("process_max_fds", "", usage.descriptors_max);
-
-    out.family(
+    scrape.gauge(
         "process_start_time_seconds",
-        "gauge",
         "Start time of the process since the Unix epoch.",
+        usage.started_seconds,
     );
-
-    out.sample("process_start_time_seconds", "", usage.started_seconds);
 }
 
 /// The resource usage of a process.

@@ -4,24 +4,28 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
-use values::metrics::{Histogram, MetricsPage, cumulative};
+use parking_lot::Mutex;
+use values::metrics::{
+    Histogram, IntCounter, IntGauge, LabeledMetric, MetricRegistry, Scrape, new_histogram,
+};
 
 const SECONDS: [f64; 16] = [
     0.00025, 0.0005, 0.001, 0.002, 0.004, 0.008, 0.016, 0.032, 0.064, 0.128, 0.256, 0.512, 1.024, 2.048,
     4.096, 8.192,
 ];
 
-const BYTES: [u32; 14] = [
-    0, 100, 200, 300, 400, 511, 1023, 2047, 4095, 8291, 16_000, 32_000, 48_000, 64_000,
+const BYTES: [f64; 14] = [
+    0.0, 100.0, 200.0, 300.0, 400.0, 511.0, 1023.0, 2047.0, 4095.0, 8291.0, 16_000.0, 32_000.0, 48_000.0,
+    64_000.0,
 ];
 
 const PROTOCOLS: [&str; 2] = ["tcp", "udp"];
 
-const SERVER: &str = r#"server="dns://:53",zone=".""#;
+/// The values of the labels `server` and `zone`.
+const SERVER: &str = "dns://:53";
+const ZONE: &str = ".";
 
 const TYPES: [(u16, &str); 10] = [
     (1, "A"),
@@ -40,28 +44,21 @@ const CODES: [&str; 6] = ["NOERROR", "FORMERR", "SERVFAIL", "NXDOMAIN", "NOTIMP"
 
 #[derive(Debug)]
 pub struct DnsMetrics {
-    /// By address family, protocol and type.
-    requests: Mutex<BTreeMap<(u8, &'static str, &'static str), u64>>,
-    responses: [AtomicU64; CODES.len()],
+    registry: MetricRegistry,
+    requests: LabeledMetric<IntCounter>,
+    responses: [IntCounter; CODES.len()],
     durations: Histogram,
     /// Replies from the cache with records, and without.
-    pub(super) hits: [AtomicU64; 2],
-    pub(super) misses: AtomicU64,
-    pub(super) entries: AtomicU64,
-    pub(super) rejects: AtomicU64,
+    pub(super) hits: [IntCounter; 2],
+    pub(super) misses: IntCounter,
+    pub(super) entries: IntGauge,
+    pub(super) rejects: IntCounter,
     /// Queries to which no resolver has replied.
-    pub(super) all_failed: AtomicU64,
+    pub(super) all_failed: IntCounter,
     /// By protocol.
-    query_sizes: [SizeHistogram; 2],
-    reply_sizes: [SizeHistogram; 2],
+    query_sizes: [Histogram; 2],
+    reply_sizes: [Histogram; 2],
     resolvers: Mutex<BTreeMap<SocketAddr, ResolverCounts>>,
-}
-
-#[derive(Debug, Default)]
-struct SizeHistogram {
-    /// The last bucket is for the sizes above every bound.
-    buckets: [AtomicU64; BYTES.len() + 1],
-    sum: AtomicU64,
 }
 
 /// The exchanges with another resolver.
@@ -74,42 +71,50 @@ struct ResolverCounts {
 
 impl Default for DnsMetrics {
     fn default() -> Self {
-        Self {
-            requests: Mutex::default(),
-            responses: Default::default(),
-            durations: Histogram::new(&SECONDS),
-            hits: Default::default(),
-            misses: AtomicU64::default(),
-            entries: AtomicU64::default(),
-            rejects: AtomicU64::default(),
-            all_failed: AtomicU64::default(),
-            query_sizes: Default::default(),
-            reply_sizes: Default::default(),
-            resolvers: Mutex::default(),
-        }
-    }
-}
+        let registry = MetricRegistry::default();
+        let of_zone = ["server", "zone"];
+        let counter = |name, help| registry.counters(name, help, &of_zone).with(&[SERVER, ZONE]);
+        let counters = |name, help, label| registry.counters(name, help, &["server", "zone", label]);
 
-impl SizeHistogram {
-    fn observe(&self, message: &[u8]) {
-        let size = message.len() as u64;
-        let bucket = BYTES.partition_point(|bound| u64::from(*bound) < size);
+        let sizes = |name, help| {
+            let histograms = registry.histograms(name, help, &["server", "zone", "proto"], &BYTES);
+            PROTOCOLS.map(|protocol| histograms.with(&[SERVER, ZONE, protocol]))
+        };
 
-        self.buckets[bucket].fetch_add(1, Relaxed);
-        self.sum.fetch_add(size, Relaxed);
-    }
-
-    fn write(&self, name: &str, labels: &str, out: &mut MetricsPage) {
-        let counts = self.buckets.each_ref().map(|bucket| bucket.load(Relaxed));
-        let buckets = BYTES.into_iter().map(f64::from).zip(cumulative(&counts));
-
-        out.histogram(
-            name,
-            labels,
-            buckets,
-            self.sum.load(Relaxed) as f64,
-            counts.iter().sum(),
+        let responses = counters("coredns_dns_responses_total", "DNS replies.", "rcode");
+        let hits = counters("coredns_cache_hits_total", "Replies from the cache.", "type");
+        let entries = registry.gauges("coredns_cache_entries", "Replies in the cache.", &of_zone);
+        let durations = registry.histograms(
+            "coredns_dns_request_duration_seconds",
+            "Time to answer a query.",
+            &of_zone,
+            &SECONDS,
         );
+
+        Self {
+            requests: registry.counters(
+                "coredns_dns_requests_total",
+                "DNS queries.",
+                &["server", "zone", "family", "proto", "type"],
+            ),
+            responses: CODES.map(|code| responses.with(&[SERVER, ZONE, code])),
+            durations: durations.with(&[SERVER, ZONE]),
+            hits: ["success", "denial"].map(|kind| hits.with(&[SERVER, ZONE, kind])),
+            misses: counter("coredns_cache_misses_total", "Queries that were forwarded."),
+            entries: entries.with(&[SERVER, ZONE]),
+            rejects: counter(
+                "coredns_forward_max_concurrent_rejects_total",
+                "Queries that were refused under load.",
+            ),
+            all_failed: registry.counter(
+                "coredns_forward_healthcheck_broken_total",
+                "Queries to which no resolver has replied.",
+            ),
+            query_sizes: sizes("coredns_dns_request_size_bytes", "Size of queries."),
+            reply_sizes: sizes("coredns_dns_response_size_bytes", "Size of replies."),
+            resolvers: Mutex::default(),
+            registry,
+        }
     }
 }
 
@@ -143,27 +148,25 @@ impl DnsMetrics {
         took: Duration,
     ) {
         let protocol = usize::from(datagram);
-        self.query_sizes[protocol].observe(query);
-        self.reply_sizes[protocol].observe(reply);
+        self.query_sizes[protocol].observe(query.len() as f64);
+        self.reply_sizes[protocol].observe(reply.len() as f64);
 
-        let key = (
-            if client.is_ipv4() { 1 } else { 2 },
-            PROTOCOLS[protocol],
-            type_of(reply).unwrap_or("other"),
-        );
-
-        *self.requests.lock().entry(key).or_default() += 1;
+        let family = if client.is_ipv4() { "1" } else { "2" };
+        let kind = type_of(reply).unwrap_or("other");
+        self.requests
+            .with(&[SERVER, ZONE, family, PROTOCOLS[protocol], kind])
+            .inc();
 
         if let Some(count) = code_of(reply).and_then(|code| self.responses.get(code)) {
-            count.fetch_add(1, Relaxed);
+            count.inc();
         }
 
-        self.durations.observe(took);
+        self.durations.observe(took.as_secs_f64());
     }
 
     /// Counts one query for another resolver, with its reply if it got one.
     pub(super) fn exchanged(&self, server: SocketAddr, reply: Option<&[u8]>, took: Duration) {
-        let mut resolvers = self.resolvers();
+        let mut resolvers = self.resolvers.lock();
         let counts = resolvers.entry(server).or_default();
 
         let Some(code) = reply.and_then(code_of) else {
@@ -175,148 +178,39 @@ impl DnsMetrics {
         counts
             .durations
             .entry(code)
-            .or_insert_with(|| Histogram::new(&SECONDS))
-            .observe(took);
+            .or_insert_with(|| new_histogram(&SECONDS))
+            .observe(took.as_secs_f64());
     }
 
     /// Forgets the resolvers for which `is_used` is false.
     pub(super) fn retain_resolvers(&self, is_used: impl Fn(SocketAddr) -> bool) {
-        self.resolvers().retain(|server, _| is_used(*server));
+        self.resolvers.lock().retain(|server, _| is_used(*server));
     }
 
-    fn resolvers(&self) -> MutexGuard<'_, BTreeMap<SocketAddr, ResolverCounts>> {
-        self.resolvers.lock()
-    }
+    pub fn write(&self, out: &mut Scrape) {
+        self.registry.write(out);
 
-    pub fn write(&self, out: &mut MetricsPage) {
-        self.write_queries(out);
-        self.write_sizes(out);
-        self.write_resolvers(out);
-    }
+        let cached = self.hits.iter().map(IntCounter::get).sum::<u64>();
+        let help = "Queries for names outside the cluster.";
+        let family = out.counters("coredns_cache_requests_total", help);
+        family.add(&[("server", SERVER), ("zone", ZONE)], cached + self.misses.get());
 
-    fn write_sizes(&self, out: &mut MetricsPage) {
-        for (name, help, sizes) in [
-            (
-                "coredns_dns_request_size_bytes",
-                "Size of queries.",
-                &self.query_sizes,
-            ),
-            (
-                "coredns_dns_response_size_bytes",
-                "Size of replies.",
-                &self.reply_sizes,
-            ),
-        ] {
-            out.family(name, "histogram", help);
-
-            for (protocol, sizes) in PROTOCOLS.iter().zip(sizes) {
-                sizes.write(name, &format!(r#"{SERVER},proto="{protocol}""#), out);
-            }
-        }
-    }
-
-    fn write_resolvers(&self, out: &mut MetricsPage) {
-        let resolvers = self.resolvers();
-        let labels = |server: &SocketAddr| format!(r#"proxy_name="forward",to="{server}""#);
-
-        let name = "coredns_proxy_request_duration_seconds";
-        out.family(name, "histogram", "Time until another resolver replies.");
+        let resolvers = self.resolvers.lock();
+        let proxy = ("proxy_name", "forward");
+        let help = "Time until another resolver replies.";
+        let family = out.histograms("coredns_proxy_request_duration_seconds", help);
 
         for (server, counts) in resolvers.iter() {
             for (code, durations) in &counts.durations {
-                durations.write(name, &format!(r#"{},rcode="{code}""#, labels(server)), out);
+                family.add_histogram(&[proxy, ("to", &server.to_string()), ("rcode", code)], durations);
             }
         }
 
-        let name = "coredns_proxy_healthcheck_failures_total";
-        out.family(
-            name,
-            "counter",
-            "Queries to which another resolver has not replied.",
-        );
+        let help = "Queries to which another resolver has not replied.";
+        let family = out.counters("coredns_proxy_healthcheck_failures_total", help);
 
         for (server, counts) in resolvers.iter() {
-            out.sample(name, &labels(server), counts.failures);
-        }
-
-        let name = "coredns_forward_healthcheck_broken_total";
-        out.family(name, "counter", "Queries to which no resolver has replied.");
-        out.sample(name, "", self.all_failed.load(Relaxed));
-    }
-
-    fn write_queries(&self, out: &mut MetricsPage) {
-        let name = "coredns_dns_requests_total";
-        out.family(name, "counter", "DNS queries.");
-
-        for ((family, protocol, kind), count) in self.requests.lock().iter() {
-            out.sample(
-                name,
-                &format!(r#"{SERVER},family="{family}",proto="{protocol}",type="{kind}""#),
-                count,
-            );
-        }
-
-        for (name, help, label, values, counts) in [
-            (
-                "coredns_dns_responses_total",
-                "DNS replies.",
-                "rcode",
-                &CODES[..],
-                &self.responses[..],
-            ),
-            (
-                "coredns_cache_hits_total",
-                "Replies from the cache.",
-                "type",
-                &["success", "denial"],
-                &self.hits,
-            ),
-        ] {
-            out.family(name, "counter", help);
-
-            for (value, count) in values.iter().zip(counts) {
-                out.sample(
-                    name,
-                    &format!(r#"{SERVER},{label}="{value}""#),
-                    count.load(Relaxed),
-                );
-            }
-        }
-
-        let name = "coredns_dns_request_duration_seconds";
-        out.family(name, "histogram", "Time to answer a query.");
-        self.durations.write(name, SERVER, out);
-        let hits = self.hits.iter().map(|hits| hits.load(Relaxed)).sum::<u64>();
-        let misses = self.misses.load(Relaxed);
-
-        for (name, kind, help, value) in [
-            (
-                "coredns_cache_requests_total",
-                "counter",
-                "Queries for names outside the cluster.",
-                hits + misses,
-            ),
-            (
-                "coredns_cache_misses_total",
-                "counter",
-                "Queries that were forwarded.",
-                misses,
-            ),
-            (
-                "coredns_cache_entries",
-                "gauge",
-                "Replies in the cache.",
-                self.entries.load(Relaxed),
-            ),
-            (
-                "coredns_forward_max_concurrent_rejects_total",
-                "counter",
-                "Queries that were refused under load.",
-                self.rejects.load(Relaxed),
-            ),
-        ] {
-            out.family(name, kind, help);
-            out.sample(name, SERVER, value);
+            family.add(&[proxy, ("to", &server.to_string())], counts.failures);
         }
     }
 }

@@ -5,7 +5,6 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use hickory_proto::rr::Name;
@@ -153,7 +152,7 @@ impl DnsForwarder {
             self.failures().insert(*server, Instant::now());
         }
 
-        counts.all_failed.fetch_add(1, Relaxed);
+        counts.all_failed.inc();
         None
     }
 

@@ -3,7 +3,6 @@
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use futures::FutureExt as _;
@@ -325,7 +324,7 @@ impl DnsResolver {
 
         let reply = match cached {
             Some(mut reply) => {
-                self.counts.hits[usize::from(reply.answers.is_empty())].fetch_add(1, Relaxed);
+                self.counts.hits[usize::from(reply.answers.is_empty())].inc();
                 message::rotate(&mut reply);
                 reply.to_vec().ok()?
             }
@@ -335,7 +334,7 @@ impl DnsResolver {
 
                 let mut cache = self.cache.write();
                 cache.put(client, query, &reply);
-                self.counts.entries.store(cache.count() as u64, Relaxed);
+                self.counts.entries.set(cache.count() as i64);
                 reply
             }
         };
@@ -364,12 +363,12 @@ impl DnsResolver {
         hold.take_slot();
 
         let asking = async {
-            self.counts.misses.fetch_add(1, Relaxed);
+            self.counts.misses.inc();
             Box::pin(self.forwarder.ask(&self.counts, &usable, query, datagram)).await
         };
 
         let Some(reply) = hold.eviction().run_until_cancelled(asking).await else {
-            self.counts.rejects.fetch_add(1, Relaxed);
+            self.counts.rejects.inc();
             return None;
         };
 

@@ -222,7 +222,7 @@ impl<F: Fn(&str, Option<Service>)> Rig<F> {
 
     /// The value of a series of `kubeproxy_sync_proxy_rules_…`.
     fn metric(&self, series: &str) -> u64 {
-        let mut page = values::metrics::MetricsPage::default();
+        let mut page = values::metrics::Scrape::default();
         self.metrics.write(&mut page);
 
         let page = page.into_string();

@@ -2,9 +2,7 @@
 //!
 //! Upstream: `pkg/kubelet/eviction`.
 
-use std::sync::atomic::{AtomicU64, Ordering};
-
-use values::metrics::MetricsPage;
+use values::metrics::{IntCounter, MetricRegistry};
 
 use crate::settings::EvictionSignal;
 
@@ -50,27 +48,22 @@ const SIGNALS: [(EvictionCause, &str); 9] = [
 ];
 
 /// The number of evictions for each entry of [`SIGNALS`].
-#[derive(Default)]
-pub struct EvictionCounts([AtomicU64; SIGNALS.len()]);
+pub struct EvictionCounts([IntCounter; SIGNALS.len()]);
 
 impl EvictionCounts {
-    pub fn count(&self, cause: EvictionCause) {
-        if let Some(at) = SIGNALS.iter().position(|(known, _)| *known == cause) {
-            self.0[at].fetch_add(1, Ordering::Relaxed);
-        }
+    /// Each signal has a series from the start, so that Prometheus sees its first eviction as an increase.
+    pub fn declare(registry: &MetricRegistry) -> Self {
+        let counters = registry.counters(
+            "kubelet_evictions",
+            "Number of evicted pods.",
+            &["eviction_signal"],
+        );
+        Self(SIGNALS.map(|(_, signal)| counters.with(&[signal])))
     }
 
-    /// Also writes the signals without an eviction, so that Prometheus sees the first one as an increase.
-    pub fn write(&self, out: &mut MetricsPage) {
-        let name = "kubelet_evictions";
-        out.family(name, "counter", "Number of evicted pods.");
-
-        for ((_, signal), count) in SIGNALS.iter().zip(&self.0) {
-            out.sample(
-                name,
-                &format!("eviction_signal=\"{signal}\""),
-                count.load(Ordering::Relaxed),
-            );
+    pub fn count(&self, cause: EvictionCause) {
+        if let Some(at) = SIGNALS.iter().position(|(known, _)| *known == cause) {
+            self.0[at].inc();
         }
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
-use values::metrics::{DEFAULT, Histogram, MetricsPage};
+use values::metrics::{DEFAULT_BUCKETS, Histogram, Scrape, new_histogram};
 
 use crate::model::probe::{ProbeResult, ProbeType};
 use crate::model::spec;
@@ -25,8 +25,8 @@ pub struct ProbeCounts {
 
 impl ProbeCounts {
     /// Counts a result that took this long.
-    pub fn count(&self, answer: &ProbeResult, took: Duration) {
-        let counter = match answer {
+    pub fn count(&self, result: &ProbeResult, took: Duration) {
+        let counter = match result {
             ProbeResult::Success | ProbeResult::Warning(_) => &self.successful,
             ProbeResult::Failure(_) | ProbeResult::Interrupted(_) => &self.failed,
             ProbeResult::Unknown(_) => &self.unknown,
@@ -35,8 +35,8 @@ impl ProbeCounts {
         counter.fetch_add(1, Ordering::Relaxed);
 
         // Upstream measures successful probes only.
-        if matches!(answer, ProbeResult::Success | ProbeResult::Warning(_)) {
-            self.durations.observe(took);
+        if matches!(result, ProbeResult::Success | ProbeResult::Warning(_)) {
+            self.durations.observe(took.as_secs_f64());
         }
     }
 }
@@ -69,38 +69,26 @@ impl ProbeMetrics {
                     successful: AtomicU64::new(0),
                     failed: AtomicU64::new(0),
                     unknown: AtomicU64::new(0),
-                    durations: Histogram::new(&DEFAULT),
+                    durations: new_histogram(DEFAULT_BUCKETS),
                 })
             });
 
         Arc::clone(results)
     }
 
-    /// Writes the page.
-    pub fn write(&self, out: &mut MetricsPage) {
+    /// Writes the metrics.
+    pub fn write(&self, out: &mut Scrape) {
         let known = self.0.lock().clone();
 
-        let labels = |(_, container, kind): &ProbeKey, (namespace, name): &(String, String)| {
-            let kind = kind.title();
-
-            format!(
-                "container=\"{container}\",namespace=\"{namespace}\",pod=\"{name}\",probe_type=\"{kind}\""
-            )
-        };
-
-        let name = "prober_probe_duration_seconds";
-        out.family(name, "histogram", "Time of successful probes.");
+        let family = out.histograms("prober_probe_duration_seconds", "Time of successful probes.");
 
         for (key, results) in &known {
-            results.durations.write(name, &labels(key, &results.pod), out);
+            family.add_histogram(&labels(key, results), &results.durations);
         }
 
-        let name = "prober_probe_total";
-        out.family(name, "counter", "Number of probes by their result.");
+        let family = out.counters("prober_probe_total", "Number of probes by their result.");
 
         for (key, results) in &known {
-            let labels = format!("{},pod_uid=\"{}\"", labels(key, &results.pod), key.0);
-
             for (result, count) in [
                 ("successful", &results.successful),
                 ("failed", &results.failed),
@@ -109,11 +97,23 @@ impl ProbeMetrics {
                 let count = count.load(Ordering::Relaxed);
 
                 if count > 0 {
-                    out.sample(name, &format!("{labels},result=\"{result}\""), count);
+                    let further = [("pod_uid", key.0.as_str()), ("result", result)];
+                    family.add(&[&labels(key, results)[..], &further].concat(), count);
                 }
             }
         }
     }
+}
+
+fn labels<'a>((_, container, kind): &'a ProbeKey, counts: &'a ProbeCounts) -> [(&'a str, &'a str); 4] {
+    let (namespace, name) = &counts.pod;
+
+    [
+        ("container", container),
+        ("namespace", namespace),
+        ("pod", name),
+        ("probe_type", kind.title()),
+    ]
 }
 
 #[cfg(test)]
@@ -134,7 +134,7 @@ mod tests {
         let again = counts.of(&pod("u"), "a", ProbeType::Readiness, |_| true);
         again.count(&ProbeResult::Failure("no".into()), Duration::from_secs(1));
         again.count(&ProbeResult::Success, Duration::from_secs(1));
-        let mut out = MetricsPage::default();
+        let mut out = Scrape::default();
         counts.write(&mut out);
         let text = out.into_string();
         let labels = "container=\"a\",namespace=\"shop\",pod=\"web\",probe_type=\"Readiness\"";
@@ -149,7 +149,7 @@ mod tests {
 
         assert!(!text.contains("unknown"), "{text}");
         counts.of(&pod("v"), "a", ProbeType::Readiness, |uid| uid != "u");
-        let mut out = MetricsPage::default();
+        let mut out = Scrape::default();
         counts.write(&mut out);
 
         assert!(

@@ -11,7 +11,7 @@ use http::uri::PathAndQuery;
 use http::{HeaderMap, StatusCode, Uri, header};
 
 use json_tree::json;
-use values::metrics::MetricsPage;
+use values::metrics::Scrape;
 
 use super::access::{self, DelegatedAuth};
 use super::extract::RunningAgent;
@@ -144,17 +144,17 @@ async fn moved_server(State(agent): State<RunningAgent>, address: String) -> Sta
 }
 
 async fn metrics(State(agent): State<RunningAgent>) -> Response {
-    let mut text = MetricsPage::default();
-    agent.context.options.metrics.write(&mut text);
-    stats::write_volumes(&agent, &mut text).await;
-    process_metrics::write(&agent.context.options.version, &mut text);
-    page(text)
+    let mut scrape = Scrape::default();
+    agent.context.options.metrics.write(&mut scrape);
+    stats::write_volumes(&agent, &mut scrape).await;
+    process_metrics::write(&agent.context.options.version, &mut scrape);
+    respond(scrape)
 }
 
 async fn probes(State(agent): State<RunningAgent>) -> Response {
-    let mut text = MetricsPage::default();
-    agent.context.options.metrics.write_probes(&mut text);
-    page(text)
+    let mut scrape = Scrape::default();
+    agent.context.options.metrics.write_probes(&mut scrape);
+    respond(scrape)
 }
 
 async fn containers(State(agent): State<RunningAgent>) -> Response {
@@ -165,23 +165,23 @@ async fn resources(State(agent): State<RunningAgent>) -> Response {
     measured(agent, AgentMetrics::write_resources).await
 }
 
-/// Writes a page that reads many files.
-async fn measured(agent: RunningAgent, write: fn(&AgentMetrics, &mut MetricsPage)) -> Response {
+/// Serves metrics that come from many files.
+async fn measured(agent: RunningAgent, write: fn(&AgentMetrics, &mut Scrape)) -> Response {
     let metrics = agent.context.options.metrics.clone();
 
     let written = tasks::spawn_blocking(move || {
-        let mut text = MetricsPage::default();
-        write(&metrics, &mut text);
-        text
+        let mut scrape = Scrape::default();
+        write(&metrics, &mut scrape);
+        scrape
     });
 
-    page(written.await.unwrap_or_default())
+    respond(written.await.unwrap_or_default())
 }
 
-fn page(text: MetricsPage) -> Response {
+fn respond(scrape: Scrape) -> Response {
     (
         [(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")],
-        text.into_string(),
+        scrape.into_string(),
     )
         .into_response()
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use axum::extract::State;
 use axum::response::Response;
 use k8s_openapi::api::core::v1::{Pod, Volume};
-use values::metrics::{MetricsPage, label};
+use values::metrics::Scrape;
 
 use super::extract::RunningAgent;
 use super::query::AgentQuery;
@@ -93,7 +93,7 @@ pub async fn summary(State(agent): State<RunningAgent>, query: AgentQuery) -> Re
 }
 
 /// Writes `kubelet_volume_stats_*` for the claims of the running pods.
-pub async fn write_volumes(agent: &RunningAgent, text: &mut MetricsPage) {
+pub async fn write_volumes(agent: &RunningAgent, scrape: &mut Scrape) {
     let running = agent
         .pods
         .active()
@@ -117,17 +117,19 @@ pub async fn write_volumes(agent: &RunningAgent, text: &mut MetricsPage) {
     };
 
     for (name, help, figure) in FAMILIES.iter().filter(|_| !claims.is_empty()) {
-        let name = format!("kubelet_volume_stats_{name}");
-        text.family(&name, "gauge", help);
+        let family = scrape.gauges(&format!("kubelet_volume_stats_{name}"), help);
 
-        claims
-            .iter()
-            .for_each(|(labels, disk)| text.sample(&name, labels, figure(disk)));
+        for ((namespace, claim), disk) in &claims {
+            family.add(
+                &[("namespace", namespace), ("persistentvolumeclaim", claim)],
+                figure(disk),
+            );
+        }
     }
 }
 
-/// The figures of each claim, by its labels. A volume without figures of its own has those of its file system.
-fn claims(context: &AgentContext, pods: &[Arc<Pod>]) -> BTreeMap<String, FsStats> {
+/// The figures of each claim, by namespace and name. A volume without figures of its own has those of its file system.
+fn claims(context: &AgentContext, pods: &[Arc<Pod>]) -> BTreeMap<(String, String), FsStats> {
     let mut claims = BTreeMap::new();
 
     for pod in pods {
@@ -146,14 +148,10 @@ fn claims(context: &AgentContext, pods: &[Arc<Pod>]) -> BTreeMap<String, FsStats
             let figures =
                 summary::known_figures((metrics.sizes(), metrics.mounted()), &pod_dir, volume, &path);
 
-            let claim = label("persistentvolumeclaim", &volumes::claim_name(pod, volume));
-
-            claims.extend(figures.map(|figures| {
-                (
-                    format!("{},{claim}", label("namespace", spec::namespace(pod))),
-                    figures,
-                )
-            }));
+            if let Some(figures) = figures {
+                let namespace = spec::namespace(pod).to_owned();
+                claims.insert((namespace, volumes::claim_name(pod, volume)), figures);
+            }
         }
     }
 

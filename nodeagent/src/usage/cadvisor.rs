@@ -3,7 +3,8 @@
 //! Upstream: `github.com/google/cadvisor/metrics`.
 
 use k8s_openapi::api::core::v1::Pod;
-use values::metrics::MetricsPage;
+use values::metrics::MetricType::{self, COUNTER, GAUGE};
+use values::metrics::Scrape;
 
 use super::cgroup::{CgroupFiles, CpuStats, DiskIoStats, MemoryStats};
 use super::measure::{CgroupUsage, MACHINE, UsageSource};
@@ -11,10 +12,13 @@ use super::network::{self, InterfaceStats};
 use super::whole;
 use crate::model::spec;
 
-/// What the page says about one cgroup.
+/// The labels that all metrics of a cgroup have.
+type CgroupLabels = [(&'static str, String); 6];
+
+/// What the metrics say about one cgroup.
 #[derive(Default)]
 struct CadvisorRow {
-    labels: String,
+    labels: CgroupLabels,
     cpu: CpuStats,
     memory: MemoryStats,
     disks: Vec<DiskIoStats>,
@@ -29,94 +33,94 @@ struct CadvisorRow {
 type CadvisorMetricFn<T> = fn(&T) -> Option<f64>;
 
 /// Name, kind, description and value.
-const OF_CGROUP: [(&str, &str, &str, CadvisorMetricFn<CadvisorRow>); 18] = [
+const OF_CGROUP: [(&str, MetricType, &str, CadvisorMetricFn<CadvisorRow>); 18] = [
     (
         "cpu_cfs_periods_total",
-        "counter",
+        COUNTER,
         "Periods with a CPU limit.",
         |row| some(row.cpu.periods),
     ),
     (
         "cpu_cfs_throttled_periods_total",
-        "counter",
+        COUNTER,
         "Periods that reached the CPU limit.",
         |row| some(row.cpu.throttled),
     ),
     (
         "cpu_cfs_throttled_seconds_total",
-        "counter",
+        COUNTER,
         "Time that the CPU limit took.",
         |row| seconds(row.cpu.throttled_time),
     ),
     (
         "cpu_system_seconds_total",
-        "counter",
+        COUNTER,
         "CPU time in the kernel.",
         |row| seconds(row.cpu.system),
     ),
     (
         "cpu_user_seconds_total",
-        "counter",
+        COUNTER,
         "CPU time outside the kernel.",
         |row| seconds(row.cpu.user),
     ),
-    ("memory_cache", "gauge", "File cache in bytes.", |row| {
+    ("memory_cache", GAUGE, "File cache in bytes.", |row| {
         some(row.memory.cache)
     }),
-    ("memory_mapped_file", "gauge", "Mapped files in bytes.", |row| {
+    ("memory_mapped_file", GAUGE, "Mapped files in bytes.", |row| {
         some(row.memory.mapped)
     }),
-    ("memory_rss", "gauge", "Anonymous memory in bytes.", |row| {
+    ("memory_rss", GAUGE, "Anonymous memory in bytes.", |row| {
         some(row.memory.rss)
     }),
-    ("memory_swap", "gauge", "Swap space in bytes.", |row| {
+    ("memory_swap", GAUGE, "Swap space in bytes.", |row| {
         some(row.memory.swap)
     }),
     (
         "memory_usage_bytes",
-        "gauge",
+        GAUGE,
         "Memory with the file cache.",
         |row| some(row.memory.used),
     ),
     (
         "memory_working_set_bytes",
-        "gauge",
+        GAUGE,
         "Memory without inactive files.",
         |row| some(row.memory.working_set),
     ),
     (
         "spec_cpu_period",
-        "gauge",
+        GAUGE,
         "Period of the CPU limit in microseconds.",
         |row| row.cpu_period.map(whole),
     ),
     (
         "spec_cpu_quota",
-        "gauge",
+        GAUGE,
         "CPU limit in microseconds per period.",
         |row| row.cpu_quota.map(whole),
     ),
     (
         "spec_cpu_shares",
-        "gauge",
+        GAUGE,
         "CPU weight in the units of cgroup v1.",
         |row| row.cpu_shares.map(whole),
     ),
     (
         "spec_memory_limit_bytes",
-        "gauge",
+        GAUGE,
         "Memory limit; 0 if there is none.",
         |row| some(row.memory.limit.unwrap_or_default()),
     ),
     (
         "start_time_seconds",
-        "gauge",
+        GAUGE,
         "Start in seconds since 1970.",
         |row| row.started,
     ),
-    ("threads", "gauge", "Number of tasks.", |row| row.tasks.map(whole)),
+    ("threads", GAUGE, "Number of tasks.", |row| row.tasks.map(whole)),
     // The other metrics of the CPU have no label `cpu`.
-    ("cpu_usage_seconds_total", "counter", "CPU time.", |row| {
+    ("cpu_usage_seconds_total", COUNTER, "CPU time.", |row| {
         seconds(row.cpu.total)
     }),
 ];
@@ -151,7 +155,7 @@ fn seconds(nanoseconds: u64) -> Option<f64> {
 }
 
 /// Writes the usage of the machine, of the pods with a running sandbox, and of their running containers.
-pub fn write(source: &UsageSource<'_>, out: &mut MetricsPage) {
+pub fn write(source: &UsageSource<'_>, out: &mut Scrape) {
     let snapshot = source.read(jiff::Timestamp::now());
     let mut rows = vec![row(source, &snapshot.machine, labels("", MACHINE, "", "", None))];
     let mut networks = Vec::new();
@@ -211,15 +215,27 @@ pub fn write(source: &UsageSource<'_>, out: &mut MetricsPage) {
     write_networks(&networks, out);
 }
 
-fn labels(container: &str, id: &str, image: &str, name: &str, pod: Option<&Pod>) -> String {
+fn labels(container: &str, id: &str, image: &str, name: &str, pod: Option<&Pod>) -> CgroupLabels {
     let (namespace, pod) = pod.map_or(("", ""), |pod| (spec::namespace(pod), spec::name(pod)));
 
-    format!(
-        "container=\"{container}\",id=\"{id}\",image=\"{image}\",name=\"{name}\",namespace=\"{namespace}\",pod=\"{pod}\""
-    )
+    [
+        ("container", container),
+        ("id", id),
+        ("image", image),
+        ("name", name),
+        ("namespace", namespace),
+        ("pod", pod),
+    ]
+    .map(|(label, value)| (label, value.to_owned()))
 }
 
-fn row(source: &UsageSource<'_>, measured: &CgroupUsage, labels: String) -> CadvisorRow {
+/// The labels of a series: its own, and then those of its cgroup.
+fn joined<'a>(own: &[(&'a str, &'a str)], cgroup: &'a CgroupLabels) -> Vec<(&'a str, &'a str)> {
+    let of_cgroup = cgroup.iter().map(|(label, value)| (*label, value.as_str()));
+    own.iter().copied().chain(of_cgroup).collect()
+}
+
+fn row(source: &UsageSource<'_>, measured: &CgroupUsage, labels: CgroupLabels) -> CadvisorRow {
     let locate = |controller: &str| source.cgroups.directory(controller, measured.path.as_deref()?);
     let files = CgroupFiles(&locate);
     let (cpu_quota, cpu_period, cpu_shares) = files.cpu_limit();
@@ -237,58 +253,55 @@ fn row(source: &UsageSource<'_>, measured: &CgroupUsage, labels: String) -> Cadv
     }
 }
 
-fn write_rows(rows: &[CadvisorRow], out: &mut MetricsPage) {
+fn write_rows(rows: &[CadvisorRow], out: &mut Scrape) {
     for (name, kind, help, value) in OF_CGROUP {
-        let first = if name == "cpu_usage_seconds_total" {
-            "cpu=\"total\","
+        let own: &[_] = if name == "cpu_usage_seconds_total" {
+            &[("cpu", "total")]
         } else {
-            ""
+            &[]
         };
 
-        let name = format!("container_{name}");
-        out.family(&name, kind, help);
+        let family = out.family(&format!("container_{name}"), kind, help);
 
         for row in rows {
             if let Some(value) = value(row) {
-                out.sample(&name, &format!("{first}{}", row.labels), value);
+                family.add(&joined(own, &row.labels), value);
             }
         }
     }
 
-    let name = "container_memory_failures_total";
-    out.family(name, "counter", "Page faults.");
+    let family = out.counters("container_memory_failures_total", "Page faults.");
 
     for row in rows {
         for (kind, value) in [
             ("pgfault", row.memory.faults),
             ("pgmajfault", row.memory.major_faults),
         ] {
-            let labels = format!("failure_type=\"{kind}\",scope=\"hierarchy\",{}", row.labels);
-            out.sample(name, &labels, value);
+            let own = [("failure_type", kind), ("scope", "hierarchy")];
+            family.add(&joined(&own, &row.labels), value);
         }
     }
 
     for (name, value) in OF_DISK {
-        let name = format!("container_{name}");
-        out.family(&name, "counter", "Reads and writes by disk.");
+        let family = out.counters(&format!("container_{name}"), "Reads and writes by disk.");
 
         for row in rows {
             for disk in &row.disks {
-                let labels = format!("device=\"{}\",{}", device_name(&disk.device), row.labels);
-                out.sample(&name, &labels, value(disk).unwrap_or_default());
+                let device = device_name(&disk.device);
+                let labels = joined(&[("device", &device)], &row.labels);
+                family.add(&labels, value(disk).unwrap_or_default());
             }
         }
     }
 }
 
-fn write_networks(networks: &[(String, InterfaceStats)], out: &mut MetricsPage) {
+fn write_networks(networks: &[(CgroupLabels, InterfaceStats)], out: &mut Scrape) {
     for (name, column) in OF_NETWORK {
-        let name = format!("container_{name}");
-        out.family(&name, "counter", "Traffic of a pod.");
+        let family = out.counters(&format!("container_{name}"), "Traffic of a pod.");
 
         for (labels, traffic) in networks {
-            let labels = format!("interface=\"{}\",{labels}", traffic.interface);
-            out.sample(&name, &labels, traffic.column(column));
+            let labels = joined(&[("interface", &traffic.interface)], labels);
+            family.add(&labels, traffic.column(column));
         }
     }
 }
@@ -315,7 +328,7 @@ mod tests {
         fixture.add(&format!("{path}/id-a"), 1_500_000, 1000);
         let pods = [pod()];
         let rates = CpuRates::default();
-        let mut out = MetricsPage::default();
+        let mut out = Scrape::default();
 
         write(
             &UsageSource {

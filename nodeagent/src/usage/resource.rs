@@ -1,86 +1,86 @@
-//! `/metrics/resource`: CPU and memory for autoscaling. metrics-server reads this page.
+//! `/metrics/resource`: CPU and memory for autoscaling. metrics-server reads this endpoint.
 //!
 //! Upstream: `pkg/kubelet/metrics/collectors`.
 
-use values::metrics::MetricsPage;
+use values::metrics::MetricType::{self, COUNTER, GAUGE};
+use values::metrics::Scrape;
 
 use super::cgroup::{CpuStats, MemoryStats};
 use super::measure::{CgroupUsage, UsageSample};
 use super::whole;
-use crate::model::observed::ObservedContainer;
 use crate::model::spec;
 
 type ResourceMetricFn = fn(&CgroupUsage) -> Option<f64>;
 
 /// The metrics that exist for the node, for containers and for pods: prefix, end of the name, kind, description, value.
-const METRICS: [(&str, &str, &str, &str, ResourceMetricFn); 10] = [
+const METRICS: [(&str, &str, MetricType, &str, ResourceMetricFn); 10] = [
     (
         "container",
         "cpu_usage_seconds_total",
-        "counter",
+        COUNTER,
         "CPU time of a container.",
         cpu,
     ),
     (
         "container",
         "memory_working_set_bytes",
-        "gauge",
+        GAUGE,
         "Memory that a container needs.",
         memory,
     ),
     (
         "container",
         "swap_limit_bytes",
-        "gauge",
+        GAUGE,
         "Swap space that a container may use.",
         swap_limit,
     ),
     (
         "container",
         "swap_usage_bytes",
-        "gauge",
+        GAUGE,
         "Swap space that a container uses.",
         swap,
     ),
     (
         "node",
         "cpu_usage_seconds_total",
-        "counter",
+        COUNTER,
         "CPU time of the node.",
         cpu,
     ),
     (
         "node",
         "memory_working_set_bytes",
-        "gauge",
+        GAUGE,
         "Memory that the node needs.",
         memory,
     ),
     (
         "node",
         "swap_usage_bytes",
-        "gauge",
+        GAUGE,
         "Swap space that the node uses.",
         swap,
     ),
     (
         "pod",
         "cpu_usage_seconds_total",
-        "counter",
+        COUNTER,
         "CPU time of a pod.",
         cpu,
     ),
     (
         "pod",
         "memory_working_set_bytes",
-        "gauge",
+        GAUGE,
         "Memory that a pod needs.",
         memory,
     ),
     (
         "pod",
         "swap_usage_bytes",
-        "gauge",
+        GAUGE,
         "Swap space that a pod uses.",
         swap,
     ),
@@ -104,41 +104,28 @@ fn swap_limit(usage: &CgroupUsage) -> Option<f64> {
     usage.memory.and_then(|memory| memory.swap_limit).map(whole)
 }
 
-/// Writes the page. Each value has the time at which it was read.
-pub fn write(snapshot: &UsageSample<'_>, out: &mut MetricsPage) {
-    let of_pods: Vec<(String, &CgroupUsage)> = snapshot
-        .pods
-        .iter()
-        .map(|usage| (labels(usage.pod), &usage.total))
-        .collect();
+/// Writes the metrics. Each value has the time at which it was read.
+pub fn write(snapshot: &UsageSample<'_>, out: &mut Scrape) {
+    let mut of_pods = Vec::new();
+    let mut of_containers = Vec::new();
 
-    let of_containers: Vec<(String, &CgroupUsage, &ObservedContainer)> = snapshot
-        .pods
-        .iter()
-        .flat_map(|usage| {
-            usage
-                .containers
-                .iter()
-                .map(|(container, measured)| (usage.pod, *container, measured))
-        })
-        .map(|(pod, container, measured)| {
-            (
-                format!("container=\"{}\",{}", container.name, labels(pod)),
-                measured,
-                container,
-            )
-        })
-        .collect();
+    for usage in &snapshot.pods {
+        let namespace = ("namespace", spec::namespace(usage.pod));
+        let pod = ("pod", spec::name(usage.pod));
+        of_pods.push(([namespace, pod], &usage.total));
 
-    let time = snapshot.at.as_millisecond();
+        for (container, measured) in &usage.containers {
+            let labels = [("container", &*container.name), namespace, pod];
+            of_containers.push((labels, measured, container));
+        }
+    }
 
     for (prefix, name, kind, help, value) in METRICS {
-        let name = format!("{prefix}_{name}");
-        out.family(&name, kind, help);
+        let family = out.family(&format!("{prefix}_{name}"), kind, help);
 
-        let mut sample = |labels: &str, usage: &CgroupUsage| {
+        let mut sample = |labels: &[(&str, &str)], usage: &CgroupUsage| {
             if let Some(value) = value(usage) {
-                out.sample(&name, labels, format_args!("{value} {time}"));
+                family.add_at(labels, value, snapshot.at.as_millisecond());
             }
         };
 
@@ -147,37 +134,23 @@ pub fn write(snapshot: &UsageSample<'_>, out: &mut MetricsPage) {
                 .iter()
                 .for_each(|(labels, usage, _)| sample(labels, usage)),
             "pod" => of_pods.iter().for_each(|(labels, usage)| sample(labels, usage)),
-            _ => sample("", &snapshot.machine),
+            _ => sample(&[], &snapshot.machine),
         }
     }
 
-    let name = "container_start_time_seconds";
-
-    out.family(
-        name,
-        "gauge",
-        "Time at which a container started, in seconds since 1970.",
-    );
+    let help = "Time at which a container started, in seconds since 1970.";
+    let family = out.gauges("container_start_time_seconds", help);
 
     for (labels, _, container) in &of_containers {
         let started = container.started.unwrap_or(container.created);
-        out.sample(name, labels, started.as_duration().as_secs_f64());
+        family.add(labels, started.as_duration().as_secs_f64());
     }
 
     let failed = u8::from(snapshot.machine.cpu.is_none());
 
     for name in ["resource_scrape_error", "scrape_error"] {
-        out.family(name, "gauge", "1 if the usage could not be read.");
-        out.sample(name, "", failed);
+        out.gauge(name, "1 if the usage could not be read.", failed);
     }
-}
-
-fn labels(pod: &k8s_openapi::api::core::v1::Pod) -> String {
-    format!(
-        "namespace=\"{}\",pod=\"{}\"",
-        spec::namespace(pod),
-        spec::name(pod)
-    )
 }
 
 #[cfg(test)]
@@ -204,7 +177,7 @@ mod tests {
             rates: &rates,
         };
 
-        let mut out = MetricsPage::default();
+        let mut out = Scrape::default();
 
         write(
             &source.read("2026-07-01T10:00:01Z".parse().expect("a time")),

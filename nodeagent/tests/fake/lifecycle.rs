@@ -67,7 +67,7 @@ fn each_container_fails_on_its_own() {
                 .any(|call| call.ends_with("early"))
         );
 
-        let mut text = values::metrics::MetricsPage::default();
+        let mut text = values::metrics::Scrape::default();
         metrics.write(&mut text);
         let counted = r#"kubelet_terminated_containers_total{container_type="container",exit_code="143","#;
         assert!(text.into_string().contains(counted));

@@ -355,7 +355,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let (ending, ended) = self.is_alone().then(oneshot::channel::<()>).unzip();
 
         let done = move |result| {
-            raft_metrics.append.observe(began.elapsed());
+            raft_metrics.append.observe(began.elapsed().as_secs_f64());
             callback.io_completed(result);
             drop(ending);
         };

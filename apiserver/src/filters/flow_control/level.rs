@@ -135,7 +135,7 @@ pub(super) fn rejected(
     flows
         .counts
         .waited_rejected
-        .observe_time(now.saturating_sub(arrived));
+        .observe(now.saturating_sub(arrived).as_secs_f64());
 
     let retry_after = flows
         .level
@@ -171,7 +171,7 @@ impl SeatGuard {
         let waited = started.saturating_sub(arrived);
 
         if is_limited {
-            counts.waited.observe_time(waited);
+            counts.waited.observe(waited.as_secs_f64());
         }
 
         counts
@@ -235,7 +235,7 @@ impl Drop for SeatGuard {
             &counts.executed
         };
 
-        took.observe_time(now.saturating_sub(self.started));
+        took.observe(now.saturating_sub(self.started).as_secs_f64());
 
         if let Some(index) = self.unseated {
             let entry = self.flows.level.unseated().remove(index);
@@ -370,7 +370,7 @@ impl LimitedLevel {
                     });
 
                     state.waiters.insert(ticket, SeatWaiter { entry, sender });
-                    flows.counts.lengths.observe(state.queues.waiting() as u64);
+                    flows.counts.lengths.observe(state.queues.waiting() as f64);
                     (ticket, receiver, state.dispatch(now))
                 }
             }

@@ -26,7 +26,7 @@ mod table;
 mod utilization;
 mod watches;
 
-pub(crate) use counts::{FlowHistogram, FlowSchemaMetrics};
+pub(crate) use counts::FlowSchemaMetrics;
 pub(crate) use initial_seats::InitialSeats;
 pub(crate) use level::{SeatGuard, SeatMetrics};
 pub(crate) use utilization::{LevelUtilization, TimingHistogram};
@@ -263,12 +263,12 @@ impl FlowControl {
             },
             RequestCost::Write => {
                 let watchers = self.watches.count_for(info);
-                flows.counts.watches.observe(u64::from(watchers));
+                flows.counts.watches.observe(f64::from(watchers));
                 estimate::write(watchers, seats_max)
             }
         };
 
-        flows.counts.seats.observe(u64::from(work.seats()));
+        flows.counts.seats.observe(f64::from(work.seats()));
         work
     }
 

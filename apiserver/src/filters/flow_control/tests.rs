@@ -128,7 +128,7 @@ async fn cancelled_and_timed_out_requests_leave_the_queue() {
     assert_eq!((rejected.retry_after, held_and_waiting(&flow)), (1, (1, 0)));
     let (_, _, counts) = flow.counts().remove(0);
     assert_eq!(counts.rejections().last(), Some(("time-out", 1)));
-    assert_eq!(counts.waited_rejected.count(), 1);
+    assert_eq!(counts.waited_rejected.get_sample_count(), 1);
 
     // A request that is cancelled after it got a seat gives the seat back.
     let mut granted = Box::pin(ask(&flow, "d"));
@@ -238,7 +238,13 @@ async fn a_watch_holds_seats_until_its_initial_state_is_sent() {
     assert_eq!(held_and_waiting(&flow), (0, 0));
     drop(seats);
     let (_, _, counts) = flow.counts().remove(0);
-    assert_eq!((counts.executed_watches.count(), counts.executed.count()), (1, 0));
+    assert_eq!(
+        (
+            counts.executed_watches.get_sample_count(),
+            counts.executed.get_sample_count()
+        ),
+        (1, 0)
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -467,8 +473,8 @@ async fn utilization_and_demand_are_weighted_by_time() {
     let measured = flow.seats().remove(0).utilization;
 
     let until = |histogram: &TimingHistogram, bound: f64| {
-        let mut buckets = histogram.cumulative();
-        buckets.find(|bucket| bucket.0 == bound).expect("a bound").1 / SECOND
+        let index = histogram.bounds.iter().position(|known| *known == bound);
+        histogram.buckets[..=index.expect("a bound")].iter().sum::<u64>() / SECOND
     };
 
     assert_eq!(
@@ -481,7 +487,7 @@ async fn utilization_and_demand_are_weighted_by_time() {
     );
     assert_eq!([0.25, 0.5].map(|bound| until(&measured.waiting, bound)), [5, 10]);
     assert_eq!([1.7, 2.0].map(|bound| until(&measured.demand, bound)), [5, 10]);
-    assert_eq!(measured.seats.count(), 10 * SECOND);
+    assert_eq!(measured.seats.buckets.iter().sum::<u64>(), 10 * SECOND);
     assert_eq!(measured.seats.sum, 5e9);
 
     // The next request ends the period.

@@ -43,12 +43,12 @@ pub(crate) struct LevelUtilization {
     period: DemandIntegrals,
 }
 
-/// A histogram with one observation for each nanosecond.
+/// A histogram with one observation for each nanosecond. That of the library cannot give an observation a weight.
 #[derive(Clone)]
 pub(crate) struct TimingHistogram {
-    bounds: &'static [f64],
+    pub(crate) bounds: &'static [f64],
     /// The last bucket is for values above every bound.
-    buckets: Box<[u64]>,
+    pub(crate) buckets: Box<[u64]>,
     pub(crate) sum: f64,
 }
 
@@ -144,17 +144,5 @@ impl TimingHistogram {
         let bucket = &mut self.buckets[self.bounds.partition_point(|bound| *bound < value)];
         *bucket = bucket.saturating_add(nanoseconds);
         self.sum += value * nanoseconds as f64;
-    }
-
-    /// Each bound with the number of nanoseconds in which the value was not above it.
-    pub(crate) fn cumulative(&self) -> impl Iterator<Item = (f64, u64)> {
-        self.bounds
-            .iter()
-            .copied()
-            .zip(values::metrics::cumulative(&self.buckets))
-    }
-
-    pub(crate) fn count(&self) -> u64 {
-        self.buckets.iter().sum()
     }
 }

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
-use values::metrics::{MetricsPage, label};
+use values::metrics::Scrape;
 
 /// Number of users, and of programs of one user. Those with the fewest requests make room for a new one: a quarter of the users
 /// at once, because in a large cluster most requests come from a node that is not among them.
@@ -180,59 +180,34 @@ impl ActivityTracker {
         })
     }
 
-    pub(crate) fn write(&self, now: Timestamp, out: &mut MetricsPage) {
-        let name = "kontiki_store_writes_total";
-
-        out.family(
-            name,
-            "counter",
-            "Number of writes that this server has proposed for clients.",
-        );
+    pub(crate) fn write(&self, now: Timestamp, scrape: &mut Scrape) {
+        let help = "Number of writes that this server has proposed for clients.";
+        let family = scrape.counters("kontiki_store_writes_total", help);
 
         for (resource, manager, count) in self.writes() {
-            out.sample(
-                name,
-                &format!("{},{}", label("manager", &manager), label("resource", &resource)),
-                count,
-            );
+            family.add(&[("manager", &manager), ("resource", &resource)], count);
         }
 
         let watches = self.open_watches();
+        scrape.gauge("kontiki_watch_active", "Number of open watches.", watches.len());
 
-        let lag = watches
-            .iter()
-            .map(|watch| watch.lag(now))
-            .max()
-            .unwrap_or_default();
-
-        out.gauge("kontiki_watch_active", "Number of open watches.", watches.len());
-
-        out.gauge(
+        let lag = watches.iter().map(|watch| watch.lag(now)).max();
+        let help = "Longest time that a watch has been waiting for its client.";
+        scrape.gauge(
             "kontiki_watch_lag_seconds",
-            "Longest time that a watch has been waiting for its client.",
-            lag.as_secs_f64(),
+            help,
+            lag.unwrap_or_default().as_secs_f64(),
         );
 
         let queued: u64 = watches.iter().map(|watch| watch.queued_bytes()).sum();
+        let help = "Size of the events that clients have not read.";
+        scrape.gauge("kontiki_watch_queued_bytes", help, queued);
 
-        out.gauge(
-            "kontiki_watch_queued_bytes",
-            "Size of the events that clients have not read.",
-            queued,
-        );
+        let help = "Number of watches that the server has ended early.";
+        let family = scrape.counters("kontiki_watch_cut_total", help);
 
-        out.family(
-            "kontiki_watch_cut_total",
-            "counter",
-            "Number of watches that the server has ended early.",
-        );
-
-        for (reason, count) in ["slow", "compacted"].iter().zip(&self.cut) {
-            out.sample(
-                "kontiki_watch_cut_total",
-                &label("reason", reason),
-                count.load(Relaxed),
-            );
+        for (reason, count) in ["slow", "compacted"].into_iter().zip(&self.cut) {
+            family.add(&[("reason", reason)], count.load(Relaxed));
         }
     }
 
@@ -330,7 +305,7 @@ mod tests {
             "kubectl"
         );
 
-        let mut out = MetricsPage::default();
+        let mut out = Scrape::default();
         activity.write(Timestamp::UNIX_EPOCH, &mut out);
         let text = out.into_string();
         assert!(text.contains(r#"{manager="\"0\n",resource="pods"} 1"#), "{text}");

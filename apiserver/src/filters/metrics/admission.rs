@@ -3,11 +3,8 @@
 //! Upstream: `k8s.io/apiserver/pkg/admission/metrics`, `k8s.io/apiserver/pkg/admission/plugin/policy/validating/metrics`,
 //! `k8s.io/apiserver/pkg/admission/plugin/policy/mutating/metrics`.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
-use values::metrics::{Histogram, MetricsPage};
-
-use parking_lot::Mutex;
+use values::metrics::{Histogram, IntCounter, LabeledMetric, MetricRegistry};
 
 /// Series of one family. Their names come from the configurations of users, so they are limited.
 const SERIES_MAX: usize = 10_000;
@@ -18,89 +15,19 @@ const POLICY_SECONDS: [f64; 5] = [0.000_000_5, 0.001, 0.01, 0.1, 1.0];
 /// Codes above this one are counted as this one, as in upstream.
 const CODE_MAX: u16 = 600;
 
-/// A counter for each combination of labels.
-struct CounterFamily {
-    name: &'static str,
-    help: &'static str,
-    series: Mutex<BTreeMap<String, u64>>,
-}
-
-impl CounterFamily {
-    const fn new(name: &'static str, help: &'static str) -> Self {
-        Self {
-            name,
-            help,
-            series: Mutex::new(BTreeMap::new()),
-        }
-    }
-
-    fn add(&self, labels: String) {
-        let mut series = self.series.lock();
-
-        if series.len() < SERIES_MAX || series.contains_key(&labels) {
-            *series.entry(labels).or_default() += 1;
-        }
-    }
-
-    fn write(&self, out: &mut MetricsPage) {
-        out.family(self.name, "counter", self.help);
-
-        for (labels, count) in &*self.series.lock() {
-            out.sample(self.name, labels, count);
-        }
-    }
-}
-
-/// A histogram for each combination of labels.
-struct HistogramFamily {
-    name: &'static str,
-    help: &'static str,
-    bounds: &'static [f64],
-    series: Mutex<BTreeMap<String, Histogram>>,
-}
-
-impl HistogramFamily {
-    const fn new(name: &'static str, help: &'static str, bounds: &'static [f64]) -> Self {
-        Self {
-            name,
-            help,
-            bounds,
-            series: Mutex::new(BTreeMap::new()),
-        }
-    }
-
-    fn add(&self, labels: String, took: Duration) {
-        let mut series = self.series.lock();
-
-        if series.len() < SERIES_MAX || series.contains_key(&labels) {
-            series
-                .entry(labels)
-                .or_insert_with(|| Histogram::new(self.bounds))
-                .observe(took);
-        }
-    }
-
-    fn write(&self, out: &mut MetricsPage) {
-        out.family(self.name, "histogram", self.help);
-
-        for (labels, histogram) in &*self.series.lock() {
-            histogram.write(self.name, labels, out);
-        }
-    }
-}
-
 /// The metrics of admission webhooks and policies.
 pub(crate) struct AdmissionMetrics {
-    requests: CounterFamily,
-    durations: HistogramFamily,
-    rejections: CounterFamily,
-    ignored_failures: CounterFamily,
-    condition_errors: CounterFamily,
-    condition_exclusions: CounterFamily,
-    validations: CounterFamily,
-    validation_times: HistogramFamily,
-    mutations: CounterFamily,
-    mutation_times: HistogramFamily,
+    pub(super) registry: MetricRegistry,
+    requests: LabeledMetric<IntCounter>,
+    durations: LabeledMetric<Histogram>,
+    rejections: LabeledMetric<IntCounter>,
+    ignored_failures: LabeledMetric<IntCounter>,
+    condition_errors: LabeledMetric<IntCounter>,
+    condition_exclusions: LabeledMetric<IntCounter>,
+    validations: LabeledMetric<IntCounter>,
+    validation_times: LabeledMetric<Histogram>,
+    mutations: LabeledMetric<IntCounter>,
+    mutation_times: LabeledMetric<Histogram>,
     /// The calls of a second or more, and those without an answer, by webhook.
     pub(super) slow: super::recent::RecentCounts,
     pub(super) failed: super::recent::RecentCounts,
@@ -108,52 +35,68 @@ pub(crate) struct AdmissionMetrics {
 
 impl Default for AdmissionMetrics {
     fn default() -> Self {
+        let registry = MetricRegistry::with_series_max(SERIES_MAX);
+        let of_condition = ["kind", "name", "operation", "type"];
+        let of_validation = ["enforcement_action", "error_type", "policy", "policy_binding"];
+        let of_mutation = ["error_type", "policy", "policy_binding"];
+
         Self {
             slow: super::recent::RecentCounts::default(),
             failed: super::recent::RecentCounts::default(),
-            requests: CounterFamily::new(
+            requests: registry.counters(
                 "apiserver_admission_webhook_request_total",
                 "Number of requests to admission webhooks.",
+                &["code", "name", "operation", "rejected", "type"],
             ),
-            durations: HistogramFamily::new(
+            durations: registry.histograms(
                 "apiserver_admission_webhook_admission_duration_seconds",
                 "Response time of admission webhooks.",
+                &["name", "operation", "rejected", "type"],
                 &WEBHOOK_SECONDS,
             ),
-            rejections: CounterFamily::new(
+            rejections: registry.counters(
                 "apiserver_admission_webhook_rejection_count",
                 "Number of requests that were refused because of an admission webhook.",
+                &["error_type", "name", "operation", "rejection_code", "type"],
             ),
-            ignored_failures: CounterFamily::new(
+            ignored_failures: registry.counters(
                 "apiserver_admission_webhook_fail_open_count",
                 "Number of requests that were accepted although an admission webhook failed.",
+                &["name", "type"],
             ),
-            condition_errors: CounterFamily::new(
+            condition_errors: registry.counters(
                 "apiserver_admission_match_condition_evaluation_errors_total",
                 "Number of match conditions that failed.",
+                &of_condition,
             ),
-            condition_exclusions: CounterFamily::new(
+            condition_exclusions: registry.counters(
                 "apiserver_admission_match_condition_exclusions_total",
                 "Number of requests that match conditions excluded.",
+                &of_condition,
             ),
-            validations: CounterFamily::new(
+            validations: registry.counters(
                 "apiserver_validating_admission_policy_check_total",
-                "Number of validations of policies that did not accept a request, by what their binding says.",
+                "Number of validations that did not accept a request, by the action of their binding.",
+                &of_validation,
             ),
-            validation_times: HistogramFamily::new(
+            validation_times: registry.histograms(
                 "apiserver_validating_admission_policy_check_duration_seconds",
                 "Evaluation time of these validations.",
+                &of_validation,
                 &POLICY_SECONDS,
             ),
-            mutations: CounterFamily::new(
+            mutations: registry.counters(
                 "apiserver_mutating_admission_policy_check_total",
                 "Number of mutations by policies.",
+                &of_mutation,
             ),
-            mutation_times: HistogramFamily::new(
+            mutation_times: registry.histograms(
                 "apiserver_mutating_admission_policy_check_duration_seconds",
                 "Evaluation time of mutations.",
+                &of_mutation,
                 &POLICY_SECONDS,
             ),
+            registry,
         }
     }
 }
@@ -212,24 +155,21 @@ fn error_type(error: Option<PolicyErrorType>) -> &'static str {
 
 impl AdmissionMetrics {
     /// Counts a call of a webhook.
-    pub(crate) fn called(&self, asked: &WebhookCall<'_>, answered: WebhookOutcome, took: Duration) {
+    pub(crate) fn called(&self, call: &WebhookCall<'_>, outcome: WebhookOutcome, took: Duration) {
         let WebhookCall {
             webhook, operation, ..
-        } = *asked;
+        } = *call;
 
-        let kind = asked.kind();
+        let kind = call.kind();
 
-        let (code, error, is_refused) = match answered {
+        let (code, error, is_refused) = match outcome {
             WebhookOutcome::Allowed => (200, "no_error", false),
             WebhookOutcome::Refused(code) => (code.min(CODE_MAX), "no_error", true),
             WebhookOutcome::FailedOpen => (503, "calling_webhook_error", false),
             WebhookOutcome::FailedClosed => (503, "calling_webhook_error", true),
         };
 
-        if matches!(
-            answered,
-            WebhookOutcome::FailedOpen | WebhookOutcome::FailedClosed
-        ) {
+        if matches!(outcome, WebhookOutcome::FailedOpen | WebhookOutcome::FailedClosed) {
             self.failed.count(&[webhook]);
         }
 
@@ -237,105 +177,75 @@ impl AdmissionMetrics {
             self.slow.count(&[webhook]);
         }
 
-        let of = format!("name=\"{webhook}\",operation=\"{operation}\"");
-
-        self.requests.add(format!(
-            "code=\"{code}\",{of},rejected=\"{is_refused}\",type=\"{kind}\""
-        ));
-
+        let code = code.to_string();
+        let rejected = if is_refused { "true" } else { "false" };
+        self.requests
+            .with(&[&code, webhook, operation, rejected, kind])
+            .inc();
         self.durations
-            .add(format!("{of},rejected=\"{is_refused}\",type=\"{kind}\""), took);
+            .with(&[webhook, operation, rejected, kind])
+            .observe(took.as_secs_f64());
 
         if is_refused {
-            let labels = format!("error_type=\"{error}\",{of},rejection_code=\"{code}\",type=\"{kind}\"");
-            self.rejections.add(labels);
+            self.rejections
+                .with(&[error, webhook, operation, &code, kind])
+                .inc();
         }
 
-        if answered == WebhookOutcome::FailedOpen {
-            self.ignored_failures
-                .add(format!("name=\"{webhook}\",type=\"{kind}\""));
+        if outcome == WebhookOutcome::FailedOpen {
+            self.ignored_failures.with(&[webhook, kind]).inc();
         }
     }
 
     /// Counts a webhook that was not called because of its match conditions.
-    pub(crate) fn excluded(&self, asked: &WebhookCall<'_>, has_failed: bool) {
-        let WebhookCall {
-            webhook, operation, ..
-        } = *asked;
-
-        let kind = if asked.mutates { "admit" } else { "validate" };
-        let labels = format!("kind=\"webhook\",name=\"{webhook}\",operation=\"{operation}\",type=\"{kind}\"");
-
-        if has_failed {
+    pub(crate) fn excluded(&self, call: &WebhookCall<'_>, has_failed: bool) {
+        let kind = if call.mutates { "admit" } else { "validate" };
+        let counters = if has_failed {
             &self.condition_errors
         } else {
             &self.condition_exclusions
-        }
-        .add(labels);
+        };
+        counters
+            .with(&["webhook", call.webhook, call.operation, kind])
+            .inc();
     }
 
     /// Counts a validation that did not accept a request, and what was done.
     pub(crate) fn validated(&self, check: &PolicyCheck<'_>, error: Option<PolicyErrorType>, action: &str) {
-        let PolicyCheck {
-            policy,
-            binding,
-            took,
-        } = *check;
-
-        let error = error_type(error);
-
-        let labels = format!(
-            "enforcement_action=\"{action}\",error_type=\"{error}\",policy=\"{policy}\",policy_binding=\"{binding}\""
-        );
-
-        self.validations.add(labels.clone());
-        self.validation_times.add(labels, took);
+        let labels = [action, error_type(error), check.policy, check.binding];
+        self.validations.with(&labels).inc();
+        self.validation_times
+            .with(&labels)
+            .observe(check.took.as_secs_f64());
     }
 
     /// Counts a mutation.
     pub(crate) fn mutated(&self, check: &PolicyCheck<'_>, error: Option<PolicyErrorType>) {
-        let PolicyCheck {
-            policy,
-            binding,
-            took,
-        } = *check;
-
-        let error = error_type(error);
-        let labels = format!("error_type=\"{error}\",policy=\"{policy}\",policy_binding=\"{binding}\"");
-        self.mutations.add(labels.clone());
-        self.mutation_times.add(labels, took);
-    }
-
-    pub(super) fn write(&self, out: &mut MetricsPage) {
-        self.requests.write(out);
-        self.durations.write(out);
-        self.rejections.write(out);
-        self.ignored_failures.write(out);
-        self.condition_errors.write(out);
-        self.condition_exclusions.write(out);
-        self.validations.write(out);
-        self.validation_times.write(out);
-        self.mutations.write(out);
-        self.mutation_times.write(out);
+        let labels = [error_type(error), check.policy, check.binding];
+        self.mutations.with(&labels).inc();
+        self.mutation_times
+            .with(&labels)
+            .observe(check.took.as_secs_f64());
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use values::metrics::Scrape;
 
     #[test]
     fn calls_and_checks_are_counted_under_the_names_of_upstream() {
         let counters = AdmissionMetrics::default();
 
-        let asked = WebhookCall {
+        let call = WebhookCall {
             webhook: "a.b.c",
             mutates: false,
             operation: "CREATE",
         };
 
-        counters.called(&asked, WebhookOutcome::Refused(799), Duration::from_millis(7));
-        counters.called(&asked, WebhookOutcome::FailedOpen, Duration::from_millis(7));
+        counters.called(&call, WebhookOutcome::Refused(799), Duration::from_millis(7));
+        counters.called(&call, WebhookOutcome::FailedOpen, Duration::from_millis(7));
 
         let check = PolicyCheck {
             policy: "p",
@@ -345,8 +255,8 @@ mod tests {
 
         counters.validated(&check, None, "deny");
         counters.mutated(&check, Some(PolicyErrorType::Compile));
-        let mut out = MetricsPage::default();
-        counters.write(&mut out);
+        let mut out = Scrape::default();
+        counters.registry.write(&mut out);
         let text = out.into_string();
 
         for line in [

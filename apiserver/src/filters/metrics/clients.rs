@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
 use std::time::Instant;
-use values::metrics::{Histogram, MetricsPage};
+use values::metrics::{Histogram, Scrape, new_histogram};
 
 use parking_lot::Mutex;
 
@@ -59,7 +59,7 @@ impl ClientMetrics {
 
         let method = || MethodMetrics {
             codes: std::array::from_fn(|_| AtomicU64::new(0)),
-            durations: Histogram::new(&SECONDS),
+            durations: new_histogram(&SECONDS),
         };
 
         let counts = Arc::new(ComponentRequests {
@@ -80,33 +80,35 @@ impl ComponentRequests {
         let known = CODES.iter().position(|code| *code == status.as_u16());
         let class = usize::from(status.as_u16() / 100).clamp(1, CLASSES.len()) - 1;
         counts.codes[known.unwrap_or(CODES.len() + class)].fetch_add(1, Ordering::Relaxed);
-        counts.durations.observe(began.elapsed());
+        counts.durations.observe(began.elapsed().as_secs_f64());
     }
 
-    pub(crate) fn write(&self, out: &mut MetricsPage) {
+    pub(crate) fn write(&self, out: &mut Scrape) {
         let codes = CODES.iter().map(u16::to_string).chain(CLASSES.map(str::to_owned));
         let codes: Vec<String> = codes.collect();
-        let name = "rest_client_requests_total";
-        out.family(name, "counter", "Number of requests to the API server.");
+        let family = out.counters(
+            "rest_client_requests_total",
+            "Number of requests to the API server.",
+        );
 
         for (method, counts) in METHODS.iter().zip(&self.by_method) {
             for (code, count) in codes.iter().zip(&counts.codes) {
                 let count = count.load(Ordering::Relaxed);
 
                 if count > 0 {
-                    let labels = format!("code=\"{code}\",host=\"{HOST}\",method=\"{method}\"");
-                    out.sample(name, &labels, count);
+                    family.add(
+                        &[("code", code), ("host", HOST), ("method", method.as_str())],
+                        count,
+                    );
                 }
             }
         }
 
-        let name = "rest_client_request_duration_seconds";
-        out.family(name, "histogram", "Time until the API server answered.");
+        let help = "Time until the API server answered.";
+        let family = out.histograms("rest_client_request_duration_seconds", help);
 
         for (method, counts) in METHODS.iter().zip(&self.by_method) {
-            counts
-                .durations
-                .write(name, &format!("host=\"{HOST}\",verb=\"{method}\""), out);
+            family.add_histogram(&[("host", HOST), ("verb", method.as_str())], &counts.durations);
         }
     }
 }
@@ -167,7 +169,7 @@ mod tests {
             clients.of("kube-scheduler").count(1, status, Instant::now());
         }
 
-        let mut out = MetricsPage::default();
+        let mut out = Scrape::default();
         counts.write(&mut out);
         let text = out.into_string();
 

@@ -1,5 +1,5 @@
 //! The metrics of the API server, under upstream's names. Counting a request takes one lock and one lookup. [`text`]
-//! writes the metrics, and [`clients`] counts the requests of the other components in this process.
+//! adds what is read at a scrape, and [`clients`] counts the requests of the other components in this process.
 //!
 //! Upstream: `k8s.io/apiserver/pkg/endpoints/metrics`.
 
@@ -17,19 +17,28 @@ pub(crate) mod trends;
 
 pub(crate) use clients::{ClientMetrics, ComponentRequests, CountedRequest};
 
+use self::trends::{REQUEST_SECONDS, RequestTotals};
 use crate::resources::catalog::{Catalog, ServedKind, SubresourceInfo};
 use crate::resources::request::info::RequestInfo;
 use foldhash::fast::RandomState;
-use std::collections::HashMap;
-use std::sync::atomic::{AtomicI64, Ordering};
-use std::sync::{Arc, Mutex};
+use parking_lot::Mutex;
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::sync::Arc;
 use std::time::Duration;
-use values::metrics::Histogram;
+use values::metrics::{
+    Histogram, IntCounter, IntGauge, LabeledMetric, LocalHistogram, MetricRegistry, Scrape,
+};
 
-/// Upper bounds of the duration buckets in milliseconds, as in upstream.
-const BUCKETS_MS: [u64; 23] = [
-    5, 25, 50, 100, 200, 400, 600, 800, 1000, 1250, 1500, 2000, 3000, 4000, 5000, 6000, 8000, 10_000, 15_000,
-    20_000, 30_000, 45_000, 60_000,
+/// The labels of all metrics of requests. Some have `code` before them.
+const LABELS: [&str; 8] = [
+    "component",
+    "dry_run",
+    "group",
+    "resource",
+    "scope",
+    "subresource",
+    "verb",
+    "version",
 ];
 
 /// Index of the first bound of `apiserver_request_sli_duration_seconds`, which has the same ones from there.
@@ -55,6 +64,7 @@ const LIFETIMES: [f64; 14] = [
 
 /// The labels of a request, also the key of its counters. Each field has few values, so the number of keys is
 /// bounded. The key is small, so that hashing is cheap.
+#[derive(Clone)]
 pub(crate) struct RequestLabels {
     key: RequestSeriesKey,
     kind: Option<Arc<ServedKind>>,
@@ -152,59 +162,79 @@ impl RequestLabels {
             kind: kind.cloned(),
         }
     }
-}
 
-impl RequestSeriesKey {
-    /// The labels of the same request after its definition has changed; `None` if that has lost the subresource.
-    fn moved(self, from: &ServedKind, to: &Arc<ServedKind>) -> Option<RequestLabels> {
-        let subresource = match usize::from(self.subresource).checked_sub(1) {
-            Some(index) => {
-                let name = from.subresources[index].name;
-                let new_index = to.subresources.iter().position(|sub| sub.name == name)?;
-                new_index + 1
-            }
-            None => 0,
+    /// The values of [`LABELS`].
+    fn values(&self) -> [&str; LABELS.len()] {
+        let kind = self.kind.as_deref();
+        let [group, resource, version] = resource_labels(kind);
+        let index = usize::from(self.key.subresource).checked_sub(1);
+
+        let subresource = kind
+            .and_then(|kind| kind.subresources.get(index?))
+            .map_or("", |subresource| subresource.name);
+
+        let scope = match self.key.scope {
+            RequestScope::None => "",
+            RequestScope::Resource => "resource",
+            RequestScope::Namespace => "namespace",
+            RequestScope::Cluster => "cluster",
         };
 
-        let key = Self {
-            kind: Some(to.id),
-            subresource: u8::try_from(subresource).ok()?,
-            ..self
-        };
+        let (_, verb) = VERBS[usize::from(self.key.verb)];
+        let dry_run = if self.key.dry_run { "All" } else { "" };
 
-        Some(RequestLabels {
-            key,
-            kind: Some(to.clone()),
-        })
+        [
+            "apiserver",
+            dry_run,
+            group,
+            resource,
+            scope,
+            subresource,
+            verb,
+            version,
+        ]
+    }
+
+    fn values_with<'a>(&'a self, code: &'a str) -> Vec<&'a str> {
+        [&[code][..], &self.values()].concat()
     }
 }
 
-/// Counters of requests with the same labels.
-#[derive(Default)]
-struct RequestSeries {
-    /// The kind that the requests were about, which may not be served any more.
-    kind: Option<Arc<ServedKind>>,
-    codes: Vec<(u16, u64)>,
-    /// Durations from the arrival to the answer.
-    whole: DurationHistogram,
-    /// The same without the time that requests waited for seats.
-    served: DurationHistogram,
-    /// Number of requests that got no seats.
-    refused: u64,
-    /// Number of requests that exceeded their time limit.
-    late: u64,
-    /// Number of requests that ended without an answer.
-    aborted: u64,
-    /// Number of long-running requests in progress.
-    running: i64,
+/// The values of the labels `group`, `resource` and `version`.
+fn resource_labels(kind: Option<&ServedKind>) -> [&str; 3] {
+    kind.map_or([""; 3], |kind| {
+        [
+            &*kind.resource.group,
+            &*kind.resource.plural,
+            &*kind.resource.version,
+        ]
+    })
 }
 
-/// A histogram of durations.
+/// What requests change under the lock.
 #[derive(Default)]
-struct DurationHistogram {
-    /// Number of requests per bucket. The last bucket is for durations above every bound.
-    buckets: [u64; BUCKETS_MS.len() + 1],
-    sum: Duration,
+struct RequestTable {
+    rows: HashMap<RequestSeriesKey, RequestSeries, RandomState>,
+    totals: RequestTotals,
+}
+
+/// The series of the requests with the same labels, so that a request does not search them by the texts of its labels.
+struct RequestSeries {
+    /// Their kind may not be served any more.
+    labels: RequestLabels,
+    codes: Vec<(u16, IntCounter)>,
+    /// Durations from the arrival to the response. A local histogram needs no atomic operation; a scrape flushes it.
+    whole: LocalHistogram,
+    /// The same without the time that requests waited for seats.
+    served: LocalHistogram,
+    /// Number of requests that got no seats.
+    refused: IntCounter,
+    /// Number of requests that exceeded their time limit.
+    late: IntCounter,
+    /// Number of requests that ended without a response.
+    aborted: IntCounter,
+    /// Number of long-running requests in progress.
+    running: i64,
 }
 
 /// How long a request took.
@@ -215,58 +245,17 @@ pub(crate) struct RequestLatency {
     pub(crate) waited: Duration,
 }
 
-impl DurationHistogram {
-    fn measure(&mut self, took: Duration) {
-        let bucket = BUCKETS_MS
-            .iter()
-            .position(|bound| took <= Duration::from_millis(*bound));
-
-        self.buckets[bucket.unwrap_or(BUCKETS_MS.len())] += 1;
-        self.sum += took;
-    }
-
-    fn add(&mut self, other: &Self) {
-        for (sum, count) in self.buckets.iter_mut().zip(other.buckets) {
-            *sum += count;
-        }
-
-        self.sum += other.sum;
-    }
-}
-
-impl RequestSeries {
-    fn count(&mut self, code: u16) {
-        match self.codes.iter_mut().find(|(known, _)| *known == code) {
-            Some((_, count)) => *count += 1,
-            None => self.codes.push((code, 1)),
-        }
-    }
-
-    /// Adds the counts of another row.
-    fn add(&mut self, other: &Self) {
-        for (code, count) in &other.codes {
-            match self.codes.iter_mut().find(|(known, _)| known == code) {
-                Some((_, sum)) => *sum += count,
-                None => self.codes.push((*code, *count)),
-            }
-        }
-
-        self.whole.add(&other.whole);
-        self.served.add(&other.served);
-        self.refused += other.refused;
-        self.late += other.late;
-        self.aborted += other.aborted;
-        self.running += other.running;
-    }
-}
-
 /// The request metrics of a server.
 pub(crate) struct RequestMetrics {
-    rows: Mutex<HashMap<RequestSeriesKey, RequestSeries, RandomState>>,
-    /// The sum of the rows of kinds that are no longer served.
-    retired: Mutex<RequestSeries>,
-    mutating: AtomicI64,
-    reading: AtomicI64,
+    registry: MetricRegistry,
+    table: Mutex<RequestTable>,
+    responses: LabeledMetric<IntCounter>,
+    terminations: LabeledMetric<IntCounter>,
+    aborts: LabeledMetric<IntCounter>,
+    durations: LabeledMetric<Histogram>,
+    sli_durations: LabeledMetric<Histogram>,
+    mutating: IntGauge,
+    reading: IntGauge,
     /// Remaining lifetime of client certificates.
     certificates: Histogram,
     /// The clients in this process.
@@ -290,12 +279,53 @@ impl RequestMetrics {
 
 impl Default for RequestMetrics {
     fn default() -> Self {
+        // The catalog bounds the series.
+        let registry = MetricRegistry::with_series_max(usize::MAX);
+        let with_code = [&["code"][..], &LABELS].concat();
+
+        let in_flight = registry.gauges(
+            "apiserver_current_inflight_requests",
+            "Number of requests in progress, except long-running ones.",
+            &["request_kind"],
+        );
+
         Self {
-            rows: Mutex::default(),
-            retired: Mutex::default(),
-            mutating: AtomicI64::new(0),
-            reading: AtomicI64::new(0),
-            certificates: Histogram::new(&LIFETIMES),
+            table: Mutex::default(),
+            responses: registry.counters(
+                "apiserver_request_total",
+                "Number of answered requests.",
+                &with_code,
+            ),
+            terminations: registry.counters(
+                "apiserver_request_terminations_total",
+                "Number of requests that were refused or ended because of too much load.",
+                &with_code,
+            ),
+            aborts: registry.counters(
+                "apiserver_request_aborts_total",
+                "Number of requests that ended without an answer.",
+                &LABELS,
+            ),
+            durations: registry.histograms(
+                "apiserver_request_duration_seconds",
+                "Response time of requests.",
+                &LABELS,
+                &REQUEST_SECONDS,
+            ),
+            sli_durations: registry.histograms(
+                "apiserver_request_sli_duration_seconds",
+                "Response time of requests without the time that they waited for seats.",
+                &LABELS,
+                &REQUEST_SECONDS[SLI_FROM..],
+            ),
+            mutating: in_flight.with(&["mutating"]),
+            reading: in_flight.with(&["readOnly"]),
+            certificates: registry.histogram(
+                "apiserver_client_certificate_expiration_seconds",
+                "Remaining lifetime of client certificates, for each request.",
+                &LIFETIMES,
+            ),
+            registry,
             clients: ClientMetrics::default(),
             admission: admission::AdmissionMetrics::default(),
             activity: activity::ActivityTracker::default(),
@@ -307,97 +337,132 @@ impl Default for RequestMetrics {
 }
 
 impl RequestMetrics {
-    fn row<T>(&self, labels: &RequestLabels, act: impl FnOnce(&mut RequestSeries) -> T) -> T {
-        let mut rows = self.rows.lock().expect("no panic while the lock is held");
-
-        let row = rows.entry(labels.key).or_insert_with(|| RequestSeries {
-            kind: labels.kind.clone(),
-            ..RequestSeries::default()
-        });
-
-        act(row)
+    fn row<'a>(&self, table: &'a mut RequestTable, labels: &RequestLabels) -> &'a mut RequestSeries {
+        // All series exist from the first request, so that the first termination is seen as an increase.
+        table.rows.entry(labels.key).or_insert_with(|| RequestSeries {
+            labels: labels.clone(),
+            codes: Vec::new(),
+            whole: self.durations.with(&labels.values()).local(),
+            served: self.sli_durations.with(&labels.values()).local(),
+            refused: self.terminations.with(&labels.values_with("429")),
+            late: self.terminations.with(&labels.values_with("504")),
+            aborted: self.aborts.with(&labels.values()),
+            running: 0,
+        })
     }
 
-    /// Removes the rows of changed and deleted definitions, each of which keeps a whole schema in memory. The counters of a
-    /// changed one continue. A row with running requests stays until the next call.
+    /// Removes the rows of changed and deleted definitions, each of which keeps a whole schema in memory, and the series of
+    /// deleted ones. A row with running requests stays until the next call.
     pub(crate) fn retire(&self, catalog: &Catalog) {
-        let served = |kind: &ServedKind| {
-            catalog.find(
-                &kind.resource.group,
-                &kind.resource.version,
-                &kind.resource.plural,
-            )
-        };
-
-        let is_outdated = |kind: &ServedKind| served(kind).is_none_or(|served| served.id != kind.id);
-        let mut rows = self.rows.lock().expect("no panic while the lock is held");
-
-        let outdated: Vec<_> = rows
-            .extract_if(|_, row| row.running == 0 && row.kind.as_deref().is_some_and(is_outdated))
-            .collect();
-
-        for (key, row) in outdated {
-            if let Some(old_kind) = row.kind.as_deref()
-                && let Some(new_kind) = served(old_kind)
-                && let Some(labels) = key.moved(old_kind, new_kind)
-            {
-                let successor = rows.entry(labels.key).or_insert_with(|| RequestSeries {
-                    kind: labels.kind,
-                    ..RequestSeries::default()
-                });
-
-                successor.add(&row);
-            } else {
-                let mut retired = self.retired.lock().expect("no panic while the lock is held");
-                retired.add(&row);
-            }
-        }
-
-        drop(rows);
-
         let resources = catalog.kinds().iter().map(|kind| &*kind.stored_as).collect();
         self.activity.retain_resources(&resources);
+
+        let is_served = |kind: &ServedKind| {
+            let [group, resource, version] = resource_labels(Some(kind));
+            catalog
+                .find(group, version, resource)
+                .is_some_and(|served| served.id == kind.id)
+        };
+
+        let rows = &mut self.table.lock().rows;
+        rows.retain(|_, row| row.running != 0 || row.labels.kind.as_deref().is_none_or(is_served));
+
+        let of_rows = rows.values().map(|row| row.labels.kind.as_deref());
+        let of_catalog = catalog.kinds().iter().map(|kind| Some(&**kind));
+        let used: HashSet<[&str; 3], RandomState> = of_rows.chain(of_catalog).map(resource_labels).collect();
+
+        let is_used = |values: &[String]| match values {
+            [.., group, resource, _, _, _, version] => used.contains(&[group.as_str(), resource, version]),
+            _ => unreachable!("each of these metrics has `LABELS`"),
+        };
+
+        self.responses.retain(is_used);
+        self.terminations.retain(is_used);
+        self.aborts.retain(is_used);
+        self.durations.retain(is_used);
+        self.sli_durations.retain(is_used);
     }
 
     /// Counts a response. `took` is `None` for long-running requests, whose duration is not measured.
     pub(crate) fn answered(&self, labels: &RequestLabels, code: u16, took: Option<RequestLatency>) {
-        self.row(labels, |row| {
-            row.count(code);
+        let mut table = self.table.lock();
+        table.totals.count(code, took.map(|took| took.whole));
+        let row = self.row(&mut table, labels);
 
-            if let Some(took) = took {
-                row.whole.measure(took.whole);
-                row.served.measure(took.whole.saturating_sub(took.waited));
-            }
+        if let Some((_, counter)) = row.codes.iter().find(|(known, _)| *known == code) {
+            counter.inc();
+        } else {
+            let counter = self.responses.with(&labels.values_with(&code.to_string()));
+            counter.inc();
+            row.codes.push((code, counter));
+        }
 
-            if code == 504 {
-                row.late += 1;
-            }
-        });
+        if let Some(took) = took {
+            row.whole.observe(took.whole.as_secs_f64());
+            row.served
+                .observe(took.whole.saturating_sub(took.waited).as_secs_f64());
+        }
+
+        if code == 504 {
+            row.late.inc();
+        }
     }
 
     /// Counts a request that got no seats.
     pub(crate) fn refused(&self, labels: &RequestLabels) {
-        self.row(labels, |row| row.refused += 1);
+        self.row(&mut self.table.lock(), labels).refused.inc();
     }
 
-    /// Counts a request that ended without an answer, because its client closed the connection.
+    /// Counts a request that ended without a response, because its client closed the connection.
     pub(crate) fn aborted(&self, labels: &RequestLabels) {
-        self.row(labels, |row| row.aborted += 1);
+        self.row(&mut self.table.lock(), labels).aborted.inc();
     }
 
     /// Counts a request with a client certificate that is valid for another `left`.
     pub(crate) fn certificate(&self, left: Duration) {
-        self.certificates.observe(left);
+        self.certificates.observe(left.as_secs_f64());
     }
 
     /// Changes the number of long-running requests in progress.
     pub(crate) fn streams(&self, labels: &RequestLabels, by: i64) {
-        self.row(labels, |row| row.running += by);
+        self.row(&mut self.table.lock(), labels).running += by;
     }
 
     /// Changes the number of other requests in progress.
     pub(crate) fn in_flight(&self, mutating: bool, by: i64) {
         let gauge = if mutating { &self.mutating } else { &self.reading };
-        gauge.fetch_add(by, Ordering::Relaxed);
+        gauge.add(by);
+    }
+
+    /// The totals of the requests since the last call.
+    pub(crate) fn take_totals(&self) -> RequestTotals {
+        std::mem::take(&mut self.table.lock().totals)
+    }
+
+    fn write(&self, scrape: &mut Scrape) {
+        let family = scrape.gauges(
+            "apiserver_longrunning_requests",
+            "Number of long-running requests in progress.",
+        );
+        let table = self.table.lock();
+
+        // The rows of a changed definition and of its predecessor have the same labels.
+        let mut running = BTreeMap::<_, i64>::new();
+
+        for row in table.rows.values() {
+            row.whole.flush();
+            row.served.flush();
+
+            if row.running > 0 {
+                *running.entry(row.labels.values()).or_default() += row.running;
+            }
+        }
+
+        for (values, count) in running {
+            family.add(&Vec::from_iter(LABELS.into_iter().zip(values)), count);
+        }
+
+        drop(table);
+        self.registry.write(scrape);
     }
 }

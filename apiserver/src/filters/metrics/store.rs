@@ -3,9 +3,9 @@
 use jiff::Timestamp;
 use raft_store::Store;
 use raft_store::raft_metrics::ElectionCause;
-use values::metrics::{MetricsPage, label};
+use values::metrics::Scrape;
 
-pub(crate) fn write(store: &Store, memory_bytes_max: usize, now: Timestamp, out: &mut MetricsPage) {
+pub(crate) fn write(store: &Store, memory_bytes_max: usize, now: Timestamp, out: &mut Scrape) {
     raft(store, out);
     let view = store.view();
     let oldest = store.history().oldest();
@@ -15,13 +15,13 @@ pub(crate) fn write(store: &Store, memory_bytes_max: usize, now: Timestamp, out:
     out.gauge(
         "kontiki_store_revision",
         "Newest revision on this server.",
-        view.revision(),
+        view.revision().0,
     );
 
     out.gauge(
         "kontiki_store_oldest_revision",
         "Oldest revision from which a watch can start.",
-        store.oldest(),
+        store.oldest().0,
     );
 
     out.gauge(
@@ -68,32 +68,21 @@ pub(crate) fn write(store: &Store, memory_bytes_max: usize, now: Timestamp, out:
         );
     }
 
-    out.family("kontiki_store_objects", "gauge", "Number of stored objects.");
+    let family = out.gauges("kontiki_store_objects", "Number of stored objects.");
 
-    view.resources().for_each(|name| {
-        out.sample(
-            "kontiki_store_objects",
-            &label("resource", name),
-            view.count(name, None),
-        )
-    });
+    for resource in view.resources() {
+        family.add(&[("resource", resource)], view.count(resource, None));
+    }
 
-    out.family(
-        "kontiki_store_bytes",
-        "gauge",
-        "Size of the stored objects, as the memory limit counts it.",
-    );
+    let help = "Size of the stored objects, as the memory limit counts it.";
+    let family = out.gauges("kontiki_store_bytes", help);
 
-    view.resources().for_each(|name| {
-        out.sample(
-            "kontiki_store_bytes",
-            &label("resource", name),
-            view.bytes_of(name),
-        )
-    });
+    for resource in view.resources() {
+        family.add(&[("resource", resource)], view.bytes_of(resource));
+    }
 }
 
-fn raft(store: &Store, out: &mut MetricsPage) {
+fn raft(store: &Store, out: &mut Scrape) {
     let progress = store.progress();
     let raft_metrics = store.raft_metrics();
     let is_led = store.leader().is_some() && store.in_contact(std::time::Duration::from_secs(5));
@@ -130,69 +119,27 @@ fn raft(store: &Store, out: &mut MetricsPage) {
         progress.applied_index,
     );
 
-    out.family(
-        "kontiki_raft_lag_entries",
-        "gauge",
-        "On the leader, the entries that each other server lacks.",
-    );
+    let help = "On the leader, the entries that each other server lacks.";
+    let family = out.gauges("kontiki_raft_lag_entries", help);
 
     for (member, entries) in progress.lags {
-        out.sample(
-            "kontiki_raft_lag_entries",
-            &format!("member=\"{member}\""),
-            entries,
-        );
+        family.add(&[("member", &member.to_string())], entries);
     }
 
-    out.family(
-        "kontiki_raft_lag_seconds",
-        "gauge",
-        "On the leader, the time since each other server has answered.",
-    );
+    let help = "On the leader, the time since each other server has answered.";
+    let family = out.gauges("kontiki_raft_lag_seconds", help);
 
     for (member, since) in store.answered() {
-        let seconds = since.map_or("+Inf".to_owned(), |since| since.as_secs_f64().to_string());
-
-        out.sample(
-            "kontiki_raft_lag_seconds",
-            &format!("member=\"{member}\""),
-            seconds,
-        );
+        let seconds = since.map_or(f64::INFINITY, |since| since.as_secs_f64());
+        family.add(&[("member", &member.to_string())], seconds);
     }
 
-    out.family(
-        "kontiki_raft_elections_total",
-        "counter",
-        "Number of leaders that this server has seen.",
-    );
+    let help = "Number of leaders that this server has seen.";
+    let family = out.counters("kontiki_raft_elections_total", help);
 
     for cause in ElectionCause::ALL {
-        out.sample(
-            "kontiki_raft_elections_total",
-            &label("cause", cause.as_str()),
-            raft_metrics.elections_by(cause),
-        );
+        family.add(&[("cause", cause.as_str())], raft_metrics.elections_by(cause));
     }
 
-    for (word, histogram, help) in [
-        (
-            "fsync",
-            &raft_metrics.fsync,
-            "Time to write and sync a group of log entries.",
-        ),
-        (
-            "append",
-            &raft_metrics.append,
-            "Time until an entry is durable on this server.",
-        ),
-        (
-            "replicate",
-            &raft_metrics.replicate,
-            "Time from a proposal until the leader has applied it.",
-        ),
-    ] {
-        let name = format!("kontiki_raft_{word}_duration_seconds");
-        out.family(&name, "histogram", help);
-        histogram.write(&name, "", out);
-    }
+    raft_metrics.registry.write(out);
 }

@@ -1,12 +1,18 @@
 //! The last hour of this server and of the nodes, for the graphs of the web page. It is kept in memory only.
 
-use super::{BUCKETS_MS, DurationHistogram, RequestMetrics};
 use json_tree::json;
 use schema::Tree;
 use serde::Serialize;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
+use values::metrics::{Histogram, LocalHistogram, new_histogram, quantile};
+
+/// Upper bounds of the durations of requests, as in upstream.
+pub(super) const REQUEST_SECONDS: [f64; 23] = [
+    0.005, 0.025, 0.05, 0.1, 0.2, 0.4, 0.6, 0.8, 1.0, 1.25, 1.5, 2.0, 3.0, 4.0, 5.0, 6.0, 8.0, 10.0, 15.0,
+    20.0, 30.0, 45.0, 60.0,
+];
 
 pub(crate) const SERVER_SECONDS: u64 = 10;
 pub(crate) const NODE_SECONDS: u64 = 60;
@@ -44,13 +50,14 @@ pub(crate) struct NodeUsage {
     pub(crate) memory_bytes: u64,
 }
 
-/// The counters of all requests since the start.
-#[derive(Default)]
+/// All requests since the last sample.
 pub(crate) struct RequestTotals {
     requests: u64,
     /// Failures of the server and refusals for overload.
     errors: u64,
-    durations: DurationHistogram,
+    durations: Histogram,
+    /// Is flushed into `durations`.
+    unflushed: LocalHistogram,
 }
 
 impl UsageTrends {
@@ -98,43 +105,39 @@ fn push<T>(samples: &mut VecDeque<T>, sample: T, every_seconds: u64) {
     samples.push_back(sample);
 }
 
-impl RequestTotals {
-    pub(crate) fn of(metrics: &RequestMetrics) -> Self {
-        let mut totals = Self::default();
-        let rows = metrics.rows.lock().expect("no panic while the lock is held");
-        let retired = metrics.retired.lock().expect("no panic while the lock is held");
+impl Default for RequestTotals {
+    fn default() -> Self {
+        let durations = new_histogram(&REQUEST_SECONDS);
 
-        for row in rows.values().chain([&*retired]) {
-            totals.durations.add(&row.whole);
-
-            for (code, count) in &row.codes {
-                totals.requests += count;
-                totals.errors += count * u64::from(*code >= 500 || *code == 429);
-            }
+        Self {
+            requests: 0,
+            errors: 0,
+            unflushed: durations.local(),
+            durations,
         }
+    }
+}
 
-        totals
+impl RequestTotals {
+    pub(super) fn count(&mut self, code: u16, took: Option<Duration>) {
+        self.requests += 1;
+        self.errors += u64::from(code >= 500 || code == 429);
+
+        if let Some(took) = took {
+            self.unflushed.observe(took.as_secs_f64());
+        }
     }
 
-    /// A sample with the requests between two readings.
-    pub(crate) fn since(&self, earlier: &Self, elapsed: Duration) -> ServerSample {
-        let buckets = self.durations.buckets.iter().zip(earlier.durations.buckets);
-        let counts: Vec<u64> = buckets.map(|(now, before)| now.saturating_sub(before)).collect();
-        let total = counts.iter().sum::<u64>();
-        let mut below = 0;
-
-        let bucket = counts.iter().position(|count| {
-            below += count;
-            below > 0 && below * 100 >= total * 99
-        });
-
-        let spent = self.durations.sum.saturating_sub(earlier.durations.sum);
+    /// The sample for the time in which the requests came.
+    pub(crate) fn into_sample(self, elapsed: Duration) -> ServerSample {
+        self.unflushed.flush();
+        let count = self.durations.get_sample_count();
 
         ServerSample {
-            requests: self.requests.saturating_sub(earlier.requests) as f64 / elapsed.as_secs_f64(),
-            errors: self.errors.saturating_sub(earlier.errors) as f64 / elapsed.as_secs_f64(),
-            mean_seconds: bucket.map(|_| spent.as_secs_f64() / total as f64),
-            p99_seconds: bucket.map(|at| BUCKETS_MS[at.min(BUCKETS_MS.len() - 1)] as f64 / 1000.0),
+            requests: self.requests as f64 / elapsed.as_secs_f64(),
+            errors: self.errors as f64 / elapsed.as_secs_f64(),
+            mean_seconds: (count > 0).then(|| self.durations.get_sample_sum() / count as f64),
+            p99_seconds: quantile(&self.durations, 0.99),
             ..ServerSample::default()
         }
     }
@@ -143,29 +146,28 @@ impl RequestTotals {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::filters::metrics::RequestMetrics;
 
     #[test]
     fn a_sample_counts_only_its_own_interval() {
-        let totals = |milliseconds: &[u64]| {
-            let mut totals = RequestTotals {
-                requests: milliseconds.len() as u64,
-                ..RequestTotals::default()
-            };
+        let metrics = RequestMetrics::default();
 
-            milliseconds
-                .iter()
-                .for_each(|took| totals.durations.measure(Duration::from_millis(*took)));
+        let sample_of = |milliseconds: &[u64]| {
+            for took in milliseconds {
+                metrics
+                    .table
+                    .lock()
+                    .totals
+                    .count(200, Some(Duration::from_millis(*took)));
+            }
 
-            totals
-        };
-
-        let since = |now: &[u64]| {
-            let sample = totals(now).since(&totals(&[9000]), Duration::from_secs(4));
+            let sample = metrics.take_totals().into_sample(Duration::from_secs(4));
             (sample.requests, sample.mean_seconds, sample.p99_seconds)
         };
 
-        assert_eq!(since(&[9000, 10, 490]), (0.5, Some(0.25), Some(0.6)));
-        assert_eq!(since(&[9000]), (0.0, None, None));
+        assert_eq!(sample_of(&[90_000]), (0.25, Some(90.0), Some(60.0)));
+        assert_eq!(sample_of(&[10, 490]), (0.5, Some(0.25), Some(0.6)));
+        assert_eq!(sample_of(&[]), (0.0, None, None));
     }
 
     #[test]

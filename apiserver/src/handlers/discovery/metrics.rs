@@ -6,14 +6,14 @@ use crate::filters::metrics::store;
 use crate::filters::metrics::text::{self, MetricSources};
 use crate::resources::clock;
 use crate::state::ApiServerState;
-use values::metrics::MetricsPage;
+use values::metrics::Scrape;
 
 /// The component whose page is served if none is named.
 const OWN: &str = "kube-apiserver";
 
 /// Returns the metrics of a component; `None` if this process does not run it.
 pub(super) fn page(server: &ApiServerState, component: &str) -> Option<String> {
-    let mut out = MetricsPage::default();
+    let mut out = Scrape::default();
     let component = if component.is_empty() { OWN } else { component };
 
     if component == OWN {
@@ -55,8 +55,8 @@ pub(super) fn page(server: &ApiServerState, component: &str) -> Option<String> {
 
 /// Returns the results of the health checks.
 pub(super) fn health_page(server: &ApiServerState) -> String {
-    let mut out = MetricsPage::default();
-    server.metrics.health.write(&mut out);
+    let mut out = Scrape::default();
+    server.metrics.health.registry.write(&mut out);
     process_metrics::write(&server.config.version, &mut out);
     out.into_string()
 }

@@ -11,7 +11,7 @@ use json_tree::json;
 use schema::Tree;
 use std::convert::Infallible;
 use std::time::Duration;
-use values::metrics::Histogram;
+use values::metrics::{Histogram, quantile};
 
 const EVERY: Duration = Duration::from_secs(1);
 /// Number of reports in one stream. The client then asks again, and its permission is checked again.
@@ -29,7 +29,7 @@ pub(super) fn report(server: &ApiServerState) -> Tree {
         json!({"time": time, "term": election.term, "leader": election.leader.to_string(), "cause": election.cause.as_str()})
     };
 
-    let times = |times: &Histogram| json!({"count": times.count(), "p50": times.quantile(0.5), "p99": times.quantile(0.99)});
+    let times = |times: &Histogram| json!({"count": times.get_sample_count(), "p50": quantile(times, 0.5), "p99": quantile(times, 0.99)});
     let lag = |(member, entries): &(u64, u64)| json!({"member": member.to_string(), "entries": entries});
     let memory = |memory: ProcessMemory| json!({"processBytes": memory.process_bytes, "hostBytes": memory.host_bytes, "isShort": memory.is_short()});
 

@@ -1,6 +1,6 @@
 //! Takes the samples for the graphs of the web page.
 
-use crate::filters::metrics::trends::{NODE_SECONDS, RequestTotals, SERVER_SECONDS, ServerSample};
+use crate::filters::metrics::trends::{NODE_SECONDS, SERVER_SECONDS, ServerSample};
 use crate::handlers::connect::usage;
 use crate::resources::clock;
 use crate::resources::request::info;
@@ -21,27 +21,29 @@ async fn sample_server(server: &ApiServerState) {
     let read = || {
         (
             Instant::now(),
-            RequestTotals::of(&server.metrics),
+            server.metrics.take_totals(),
             server.store.view().revision(),
         )
     };
 
-    let mut last = read();
+    let (mut began, _, mut first) = read();
 
     loop {
         sleep(Duration::from_secs(SERVER_SECONDS)).await;
-        let (began, earlier, first) = std::mem::replace(&mut last, read());
-        let (now, totals, revision) = &last;
+        let (now, totals, revision) = read();
         let view = server.store.view();
-        let elapsed = *now - began;
+        let elapsed = now - began;
 
         server.metrics.trends.add_server(ServerSample {
             time: clock::now(&server.env).as_second(),
             writes: revision.0.saturating_sub(first.0) as f64 / elapsed.as_secs_f64(),
             store_bytes: view.bytes(),
             objects: view.len(),
-            ..totals.since(&earlier, elapsed)
+            ..totals.into_sample(elapsed)
         });
+
+        began = now;
+        first = revision;
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
-use values::metrics::{Histogram, MILLISECONDS, MetricsPage};
+use values::metrics::{Histogram, MILLISECONDS, Scrape, new_histogram};
 
 /// Five minutes, which is more than the interval of scrapes.
 const UNUSED_SWEEPS_MAX: u16 = 60;
@@ -30,7 +30,7 @@ impl IngressMetrics {
             Some(counts) => counts,
             None => services.entry(service.to_owned()).or_insert((
                 BTreeMap::new(),
-                Histogram::new(&MILLISECONDS),
+                new_histogram(&MILLISECONDS),
                 0,
             )),
         };
@@ -43,7 +43,7 @@ impl IngressMetrics {
 
         *codes.entry(code).or_default() += 1;
         *sweeps = 0;
-        durations.observe(took);
+        durations.observe(took.as_secs_f64());
     }
 
     /// Forgets the Services that have had neither endpoints nor requests for a while. An external name never has endpoints.
@@ -54,22 +54,22 @@ impl IngressMetrics {
         });
     }
 
-    pub fn write(&self, out: &mut MetricsPage) {
+    pub fn write(&self, out: &mut Scrape) {
         let services = self.services();
-        let name = "kontiki_ingress_requests_total";
-        out.family(name, "counter", "Requests to Ingresses and Gateways.");
+        let help = "Requests to Ingresses and Gateways.";
+        let family = out.counters("kontiki_ingress_requests_total", help);
 
         for (service, (codes, ..)) in services.iter() {
-            codes.iter().for_each(|(code, count)| {
-                out.sample(name, &format!("service={service:?},code=\"{code}\""), count)
-            });
+            for (code, count) in codes {
+                family.add(&[("service", service), ("code", &code.to_string())], *count);
+            }
         }
 
-        let name = "kontiki_ingress_request_duration_seconds";
-        out.family(name, "histogram", "Time until the response begins.");
+        let help = "Time until the response begins.";
+        let family = out.histograms("kontiki_ingress_request_duration_seconds", help);
 
-        services.iter().for_each(|(service, (_, durations, _))| {
-            durations.write(name, &format!("service={service:?}"), out)
-        });
+        for (service, (_, durations, _)) in services.iter() {
+            family.add_histogram(&[("service", service)], durations);
+        }
     }
 }

@@ -164,7 +164,7 @@ async fn a_stub_domain_has_its_own_resolvers() {
         );
     }
 
-    let mut page = values::metrics::MetricsPage::default();
+    let mut page = values::metrics::Scrape::default();
     resolver.counts.write(&mut page);
     assert!(page.into_string().contains(r#"proto="udp",type="TXT"} 2"#));
     assert!(routes(r#"{"a": ["b"]}"#).is_err_and(|why| why.contains("ADDRESS:PORT")));
@@ -604,7 +604,7 @@ async fn metrics_show_sizes_and_each_resolver() {
     resolve(&resolver, &decoded_query("a.example.")).await;
 
     let page = || {
-        let mut page = values::metrics::MetricsPage::default();
+        let mut page = values::metrics::Scrape::default();
         resolver.counts.write(&mut page);
         page.into_string()
     };

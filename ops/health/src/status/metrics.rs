@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use jiff::Timestamp;
 use kontiki_backup::request::BackupReport;
-use values::metrics::{MetricsPage, label};
+use values::metrics::Scrape;
 
 use super::catalog::{ClusterHealth, FindingSeverity};
 use super::finding::HealthFinding;
@@ -15,30 +15,21 @@ use kontiki_cluster::peers::{ListedMember, MemberList, MemberRole};
 const SUBJECTS_MAX: usize = 20;
 
 /// `findings` is `None` if there is no recent evaluation.
-pub(super) fn write_findings(findings: Option<&[HealthFinding]>, out: &mut MetricsPage) {
+pub(super) fn write_findings(findings: Option<&[HealthFinding]>, out: &mut Scrape) {
     let health = findings.map_or(ClusterHealth::Unknown, ClusterHealth::of);
 
-    out.family(
+    let family = out.gauges(
         "kontiki_health",
-        "gauge",
         "1 for the health of the cluster, and 0 for the other values.",
     );
 
     for one in ClusterHealth::ALL {
-        out.sample(
-            "kontiki_health",
-            &label("health", one.as_str()),
-            u8::from(one == health),
-        );
+        family.add(&[("health", one.as_str())], u8::from(one == health));
     }
 
     let findings = findings.unwrap_or_default();
 
-    out.family(
-        "kontiki_findings",
-        "gauge",
-        "Number of findings of kontiki status.",
-    );
+    let family = out.gauges("kontiki_findings", "Number of findings of kontiki status.");
 
     for severity in [
         FindingSeverity::Critical,
@@ -50,12 +41,11 @@ pub(super) fn write_findings(findings: Option<&[HealthFinding]>, out: &mut Metri
             .filter(|finding| finding.severity == severity)
             .count();
 
-        out.sample("kontiki_findings", &label("severity", severity.as_str()), count);
+        family.add(&[("severity", severity.as_str())], count);
     }
 
-    out.family(
+    let family = out.gauges(
         "kontiki_finding",
-        "gauge",
         "1 for each finding of kontiki status, up to 20 of one name.",
     );
 
@@ -72,31 +62,23 @@ pub(super) fn write_findings(findings: Option<&[HealthFinding]>, out: &mut Metri
         *count += 1;
 
         if *count <= SUBJECTS_MAX {
-            let labels = [
-                label("name", name),
-                label("severity", severity.as_str()),
-                label("subject", subject),
+            let labels: [(&str, &str); 3] = [
+                ("name", name),
+                ("severity", severity.as_str()),
+                ("subject", subject),
             ];
 
-            out.sample("kontiki_finding", &labels.join(","), 1);
+            family.add(&labels, 1);
         }
     }
 }
 
-pub(super) fn write_servers(servers: &MemberList, out: &mut MetricsPage) {
-    out.family("kontiki_build_info", "gauge", "Version of this server.");
+pub(super) fn write_servers(servers: &MemberList, out: &mut Scrape) {
+    let family = out.gauges("kontiki_build_info", "Version of this server.");
 
-    out.sample(
-        "kontiki_build_info",
-        &label("version", env!("CARGO_PKG_VERSION")),
-        1,
-    );
+    family.add(&[("version", env!("CARGO_PKG_VERSION"))], 1);
 
-    out.family(
-        "kontiki_members",
-        "gauge",
-        "Number of servers, as this one reaches them.",
-    );
+    let family = out.gauges("kontiki_members", "Number of servers, as this one reaches them.");
 
     let state = |member: &ListedMember| match member.role {
         _ if member.reachable == Some(false) => "unreachable",
@@ -106,12 +88,10 @@ pub(super) fn write_servers(servers: &MemberList, out: &mut MetricsPage) {
 
     for word in ["voter", "learner", "unreachable"] {
         let count = servers.members.iter().filter(|one| state(one) == word).count();
-        out.sample("kontiki_members", &label("state", word), count);
+        family.add(&[("state", word)], count);
     }
 
-    let tolerance = servers
-        .may_fail()
-        .map_or("-1".to_owned(), |count| count.to_string());
+    let tolerance = servers.may_fail().map_or(-1.0, |count| count as f64);
 
     out.gauge(
         "kontiki_failure_tolerance",
@@ -119,11 +99,8 @@ pub(super) fn write_servers(servers: &MemberList, out: &mut MetricsPage) {
         tolerance,
     );
 
-    let name = "kontiki_clock_skew_seconds";
-
-    out.family(
-        name,
-        "gauge",
+    let family = out.gauges(
+        "kontiki_clock_skew_seconds",
         "Time that the clock of each server is ahead of this one's.",
     );
 
@@ -132,11 +109,11 @@ pub(super) fn write_servers(servers: &MemberList, out: &mut MetricsPage) {
         .iter()
         .filter_map(|member| Some((member, member.skew_ms?)))
     {
-        out.sample(name, &label("member", &member.id), skew as f64 / 1e3);
+        family.add(&[("member", &member.id)], skew as f64 / 1e3);
     }
 }
 
-pub(super) fn write_backups(backups: BackupReport, out: &mut MetricsPage) {
+pub(super) fn write_backups(backups: BackupReport, out: &mut Scrape) {
     for (word, time, help) in [
         (
             "last_success",
@@ -162,20 +139,18 @@ pub(super) fn write_backups(backups: BackupReport, out: &mut MetricsPage) {
     }
 }
 
-pub(super) fn write_certificates(certificates: &[ListedCertificate], out: &mut MetricsPage) {
-    let name = "kontiki_certificate_expiry_timestamp_seconds";
-    out.family(name, "gauge", "End of each certificate of this server.");
+pub(super) fn write_certificates(certificates: &[ListedCertificate], out: &mut Scrape) {
+    let family = out.gauges(
+        "kontiki_certificate_expiry_timestamp_seconds",
+        "End of each certificate of this server.",
+    );
 
     for one in certificates {
         let file = one.file.file_name().unwrap_or_default().to_string_lossy();
 
-        let labels = [
-            label("file", &file),
-            label("identity", &one.identity),
-            label("use", one.usage),
-        ];
+        let labels: [(&str, &str); 3] = [("file", &file), ("identity", &one.identity), ("use", one.usage)];
 
-        out.sample(name, &labels.join(","), one.expires.as_second());
+        family.add(&labels, one.expires.as_second());
     }
 }
 
@@ -187,7 +162,7 @@ mod tests {
     #[test]
     fn the_series_are_bounded_and_no_evaluation_is_not_healthy() {
         let page = |findings: Option<&[HealthFinding]>| {
-            let mut out = MetricsPage::default();
+            let mut out = Scrape::default();
             write_findings(findings, &mut out);
             out.into_string()
         };

@@ -15,7 +15,7 @@ use raft_store::{FEATURE_LEVEL_MAX, MemberId, Store};
 use tokio::sync::Notify;
 use tokio::time::{Instant, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
-use values::metrics::MetricsPage;
+use values::metrics::Scrape;
 
 use super::backups::LISTED_AGE_MAX;
 use super::cached::CachedValue;
@@ -405,7 +405,7 @@ impl apiserver::EmbeddingProgram for HealthReporter {
     }
 
     /// Serves the last evaluation, and asks for the next one.
-    fn metrics(&self, out: &mut MetricsPage) {
+    fn metrics(&self, out: &mut Scrape) {
         self.0.scrape.notify_one();
 
         let last = self

@@ -1,7 +1,7 @@
 //! The metrics of the backups of volumes. They come from the status of the volumes, so all servers report the same.
 
 use api_objects::volume_backups::CompletedBackup;
-use values::metrics::{MetricsPage, label};
+use values::metrics::Scrape;
 
 use super::{coverage, repository};
 use crate::inventory::{BuiltInVolume, DecryptingView};
@@ -24,8 +24,8 @@ const OF_LAST: [BackupGauge; 2] = [
     ),
 ];
 
-/// Adds the volumes that the schedule backs up to a page.
-pub fn write_metrics(state: &DecryptingView, out: &mut MetricsPage) {
+/// Adds the volumes that the schedule backs up to a scrape.
+pub fn write_metrics(state: &DecryptingView, out: &mut Scrape) {
     if repository::destination(state).is_none() {
         return;
     }
@@ -33,26 +33,24 @@ pub fn write_metrics(state: &DecryptingView, out: &mut MetricsPage) {
     let setting = coverage::setting(state);
 
     let row = |volume: BuiltInVolume| {
-        let labels = [
-            label("namespace", &volume.namespace),
-            label("persistentvolumeclaim", &volume.claim),
-        ];
-
-        Some((
-            labels.join(","),
-            coverage::interval_for(state, &volume, &setting)?,
-            volume.status(),
-        ))
+        let interval = coverage::interval_for(state, &volume, &setting)?;
+        let status = volume.status();
+        Some((volume, interval, status))
     };
 
     let rows: Vec<_> = BuiltInVolume::all(state).filter_map(row).collect();
 
     let mut gauge = |name: &str, help: &str, values: Vec<f64>| {
-        let name = format!("{PREFIX}_{name}");
-        out.family(&name, "gauge", help);
+        let family = out.gauges(&format!("{PREFIX}_{name}"), help);
 
-        for ((labels, ..), value) in rows.iter().zip(values) {
-            out.sample(&name, labels, value);
+        for ((volume, ..), value) in rows.iter().zip(values) {
+            family.add(
+                &[
+                    ("namespace", &volume.namespace),
+                    ("persistentvolumeclaim", &volume.claim),
+                ],
+                value,
+            );
         }
     };
 

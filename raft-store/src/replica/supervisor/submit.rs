@@ -351,9 +351,12 @@ impl Submission {
     }
 
     fn finish(self, replica: Option<&Replica>, written: Result<(), ProposeError>) {
-        replica
-            .iter()
-            .for_each(|replica| replica.raft_metrics().replicate.observe(self.began.elapsed()));
+        replica.iter().for_each(|replica| {
+            replica
+                .raft_metrics()
+                .replicate
+                .observe(self.began.elapsed().as_secs_f64())
+        });
 
         // The caller may have been cancelled.
         let _ = self.answer.send(written);
