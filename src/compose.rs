@@ -594,8 +594,14 @@ async fn bootstrap(api: &ApiServer, store: &Store, peers: Option<&ClusterPeers>)
         }
     };
 
+    let bootstrapping = async {
+        kontiki_cluster::skew::exclude_outdated_members(store).await?;
+        api.bootstrap().await;
+        Ok(())
+    };
+
     tokio::select! {
-        () = api.bootstrap() => Ok(()),
+        result = bootstrapping => result,
         failure = excluded => Err(failure),
     }
 }

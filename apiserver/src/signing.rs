@@ -32,7 +32,9 @@ pub struct ServerNames {
     /// The addresses at which clients outside the cluster reach it.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub external: Vec<std::net::IpAddr>,
-    /// The bytes of memory that its host allows it. Earlier versions publish none.
+    /// The bytes of memory that its host allows it.
+    ///
+    /// Upgrade from 0.5.0: its servers publish none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub memory: Option<u64>,
 }

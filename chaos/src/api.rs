@@ -128,7 +128,7 @@ impl SimStore {
 
     /// Once snapshots may contain edits, most objects are large enough to be stored as such.
     fn transaction(&self, call: u32, write: &SimTransaction) -> raft_store::Transaction {
-        let padding = if self.store.has(raft_store::Feature::CompactState) {
+        let padding = if self.store.feature_level() >= raft_store::earlier_levels::COMPACT_STATE {
             400
         } else {
             0

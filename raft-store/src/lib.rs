@@ -66,15 +66,16 @@ pub use housekeeping::StoreLimits;
 pub use inspection::{inspect, inspect_running};
 pub use log::DamagedStoreFile;
 pub use member_id::MemberId;
+pub use mvcc::earlier_levels;
 pub use mvcc::{
-    Change, ChangeKind, CommandOutcome, Compacted, Entry, FEATURE_LEVEL_MAX, Feature, HashForm, Interest,
-    Key, ObjectBytes, Precondition, REFUSED_BY_FENCE, Revision, StateHash, StoredObject, Term, Transaction,
-    View, WriteOperation, WriteOrigin,
+    Change, ChangeKind, CommandOutcome, Compacted, Entry, FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN, Feature,
+    HashForm, Interest, Key, ObjectBytes, Precondition, REFUSED_BY_FENCE, Revision, StateHash, StoredObject,
+    Term, Transaction, View, WriteOperation, WriteOrigin,
 };
 pub use proto::peer::ReplicationState;
 pub use replica::{
     AnnounceOutcome, LogPosition, MemberInfo, MemberLevel, MembershipError, MemorySnapshot, NoAnswerError,
-    RaftStorage, RaiseLevelError, StoppedMember, backup, check_unused, untrusted,
+    OutdatedMember, RaftStorage, RaiseLevelError, StoppedMember, backup, check_unused, untrusted,
 };
 pub use space::{FREE_BYTES_MIN, RESERVE_BYTES, SpaceShortage, make_room_to_start};
 pub use store::{RewindEpoch, RewindGuard, RewindSummary, Store, StoreOptions};

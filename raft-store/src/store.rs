@@ -4,6 +4,7 @@
 //! `Store::submit_in`: the replica commits it, and the state machine reports its outcome when it has applied it.
 
 mod epochs;
+mod levels;
 mod members;
 
 use std::io;
@@ -15,8 +16,7 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use mvcc::{
-    Command, CommandBody, CommandOutcome, Compacted, FEATURE_LEVEL_MAX, Feature, Interest, Revision,
-    StateHash, Term, Transaction, View,
+    Command, CommandBody, CommandOutcome, Compacted, Interest, Revision, StateHash, Term, Transaction, View,
 };
 use tokio::sync::oneshot::error::TryRecvError;
 use tokio::sync::watch;
@@ -35,7 +35,7 @@ use crate::proposal::{ProposalPatience, proposal_id};
 use crate::raft_metrics::{RaftMetrics, RaftProgress};
 use crate::replica::backup::FrozenState;
 use crate::replica::transport::{PeerConfig, PeerRefusal, PeerReply, PeerRequest, SnapshotReceiver};
-use crate::replica::{MediumOpener, MemberInfo, MemberLevel, RaftStorage, RaiseLevelError, Replica};
+use crate::replica::{MediumOpener, MemberInfo, RaftStorage, Replica};
 use crate::space::{DiskSpace, SpaceShortage};
 use crate::thread::StoreThread;
 use crate::watcher::StoreWatcher;
@@ -346,57 +346,6 @@ impl Store {
     pub async fn compact(&self, at: Revision) -> Result<(), ProposeError> {
         self.submit(CommandBody::Compact(at)).await?;
         Ok(())
-    }
-
-    /// The feature level that the cluster uses, as far as this member has applied the log.
-    pub fn feature_level(&self) -> u32 {
-        self.inner.shared.state().feature_level()
-    }
-
-    /// Whether the cluster's feature level allows a feature. Ask this before writing a command or sending a message
-    /// that older members do not understand.
-    pub fn has(&self, feature: Feature) -> bool {
-        self.inner.shared.state().has(feature)
-    }
-
-    /// Asks every member, learners included, which feature levels it supports.
-    pub async fn member_levels(&self) -> Vec<MemberLevel> {
-        let (_membership, levels) = self.inner.replica.member_levels().await;
-        levels
-    }
-
-    /// Raises the cluster's feature level to the highest one that this version supports, and returns the level. Does
-    /// nothing if it has been reached. Any member may be asked.
-    ///
-    /// # Errors
-    /// A member does not support the level or does not answer, the members changed meanwhile, or there is no leader.
-    pub fn raise_feature_level(&self) -> BoxFuture<'_, Result<u32, RaiseLevelError>> {
-        Box::pin(async move {
-            self.linearizable().await?;
-
-            if self.feature_level() >= FEATURE_LEVEL_MAX {
-                return Ok(self.feature_level());
-            }
-
-            let (membership, members) = self.inner.replica.member_levels().await;
-
-            for member in &members {
-                member.check(FEATURE_LEVEL_MAX)?;
-            }
-
-            let body = CommandBody::RaiseFeatureLevel {
-                level: FEATURE_LEVEL_MAX,
-                membership,
-            };
-
-            match self.submit(body).await? {
-                CommandOutcome::Applied { .. } => {
-                    tracing::info!(level = FEATURE_LEVEL_MAX, "feature level raised");
-                    Ok(FEATURE_LEVEL_MAX)
-                }
-                CommandOutcome::Refused { .. } => Err(RaiseLevelError::MembersChanged),
-            }
-        })
     }
 
     /// Submits a command that writes no objects. It belongs to no epoch, and its size is negligible.

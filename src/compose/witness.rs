@@ -26,7 +26,11 @@ pub async fn run(
     let voting = async {
         witness.start::<WitnessChecks>(&store, &peering).await?;
         ready(&witness.description())?;
-        Err(witness.excluded(&store).await)
+
+        tokio::select! {
+            failure = witness.excluded(&store) => Err(failure),
+            Err(failure) = kontiki_cluster::skew::exclude_outdated_members(&store) => Err(failure),
+        }
     };
 
     let result = tokio::select! {

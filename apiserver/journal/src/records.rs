@@ -1,7 +1,7 @@
 //! The ConfigMaps of a journal in kube-system: its record, and the pieces of its parts.
 //!
 //! Their names begin like those of the operations on volumes. So only an administrator may write them, no restore brings them
-//! back, and a restored cluster removes them. Servers of earlier versions apply these rules too.
+//! back, and a restored cluster removes them.
 
 use std::io::{Read as _, Write as _};
 use std::sync::Arc;

@@ -9,7 +9,7 @@ use json_tree::Value;
 use schema::{ApiRelease, Schema};
 
 pub use self::error::GateError;
-pub use self::table::{FeatureGate, GATES, GateAge, GatedBehavior};
+pub use self::table::{FeatureGate, GATES, GatedBehavior};
 use self::table::{GatedField, UNGATED_PREVIEW_FIELDS};
 use crate::ResourceDescriptor;
 use crate::field::{BadValue, FieldErrors};
@@ -24,8 +24,6 @@ pub const PREVIEW: &str = "1.37";
 pub struct FeatureGates {
     /// What the setting `feature-gates` says about each of [`GATES`]. It takes precedence over the preview.
     listed: [Option<bool>; GATES.len()],
-    /// Whether the setting also names a gate that cannot be changed.
-    lists_fixed: bool,
     /// Whether the gates have the defaults of [`PREVIEW`], its stable API versions are served, and its fields are known.
     pub is_preview: bool,
 }
@@ -46,7 +44,6 @@ impl FeatureGates {
     /// All gates enabled.
     pub const ALL: FeatureGates = FeatureGates {
         listed: [Some(true); GATES.len()],
-        lists_fixed: false,
         is_preview: true,
     };
 
@@ -76,7 +73,7 @@ impl FeatureGates {
             k8s::gates::default(name),
         ) {
             (Some(index), _) => self.listed[index] = Some(value),
-            (None, Some(default)) if default == value => self.lists_fixed = true,
+            (None, Some(default)) if default == value => {}
             (None, Some(default)) => {
                 return Err(GateError::Fixed {
                     name: name.to_owned(),
@@ -133,19 +130,6 @@ impl FeatureGates {
         GATES
             .iter()
             .any(|gate| gate.behavior == Some(behavior) && self.has(gate))
-    }
-
-    /// The age of the newest name in the list.
-    pub fn newest_listed(self) -> GateAge {
-        if self.lists_fixed {
-            return GateAge::AfterPreview;
-        }
-
-        let listed = GATES
-            .iter()
-            .zip(self.listed)
-            .filter(|(_, listed)| listed.is_some());
-        listed.map(|(gate, _)| gate.age).max().unwrap_or_default()
     }
 
     /// The release whose fields are known.
@@ -390,26 +374,6 @@ mod tests {
         let gates = FeatureGates::default().with_list(list).unwrap();
 
         assert_eq!(gates.enabled().count(), 0);
-    }
-
-    #[test]
-    fn a_list_is_as_new_as_its_newest_name() {
-        for (list, age) in [
-            ("", GateAge::BeforePreview),
-            ("StorageVersionMigrator=true", GateAge::BeforePreview),
-            (
-                "StorageVersionMigrator=true,HPAScaleToZero=false",
-                GateAge::WithPreview,
-            ),
-            ("HPAScaleToZero=true,MemoryQoS=false", GateAge::AfterPreview),
-            ("SidecarContainers=true", GateAge::AfterPreview),
-        ] {
-            assert_eq!(
-                FeatureGates::default().with_list(list).unwrap().newest_listed(),
-                age,
-                "{list}"
-            );
-        }
     }
 
     #[test]

@@ -26,8 +26,8 @@ const REFUSAL_PAUSE: Duration = Duration::from_mins(1);
 const KEPT_LIMIT_PERCENT: usize = 75;
 
 impl ApiServer {
-    /// Stores the defaults of earlier versions on which the cluster depends, and returns when its upgrade is committed. An earlier
-    /// server or a restore may remove them until then.
+    /// Stores the defaults of earlier releases on which the cluster depends, and returns when its upgrade is committed. A server of
+    /// 0.5.0 or a restore may remove them until then. The stored data of every release up to that one needs this.
     pub fn keep_earlier_defaults(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             if self.inner.config.server_options.is_standalone() {

@@ -160,11 +160,6 @@ async fn only_the_tokens_of_pods_for_the_default_issuer_are_signed_with_ecdsa() 
     let keys = async || must(&admin, 200, "GET", "/openid/v1/jwks", NONE).await;
     let rsa_keys = keys().await;
 
-    let why = api
-        .change_settings(&json!({"ecdsa-tokens": "true"}))
-        .await
-        .unwrap_err();
-    assert!(why.contains("first run `kontiki upgrade commit`"), "{why}");
     assert_eq!(algorithm(&of_pod(&[]).await), "RS256", "nothing is stored yet");
 
     let commit = async {
@@ -370,7 +365,7 @@ impl EmbeddingProgram for Member {
 }
 
 #[tokio::test]
-async fn the_settings_wait_until_no_earlier_version_can_run() {
+async fn only_the_new_defaults_wait_for_the_commit() {
     let store = Store::open(StoreOptions::in_memory(), Env::system())
         .await
         .unwrap();
@@ -383,9 +378,12 @@ async fn the_settings_wait_until_no_earlier_version_can_run() {
         store.clone(),
     );
 
+    store.reach_minimum_level().await.unwrap();
     api.bootstrap().await;
     set(&api, "history-age", "1d").await;
     set(&api, "extend-token-expiration", "true").await;
+    set(&api, "pod-security", "defaults: {enforce: baseline}").await;
+    set(&api, "volume-backup-interval", "never").await;
 
     // The keys of removed settings are accepted, and keep no other setting from changing.
     for name in [
@@ -398,14 +396,8 @@ async fn the_settings_wait_until_no_earlier_version_can_run() {
     }
 
     let wanted = [
-        json!({"pod-security": "defaults: {enforce: baseline}"}),
         json!({"extend-token-expiration": null}),
         json!({"memory-limit": "auto"}),
-        json!({"volume-backup-interval": "never"}),
-        json!({"notify-url": ""}),
-        json!({"heartbeat-url": ""}),
-        json!({"share-images": "false"}),
-        json!({"volume-backup-interval": "1h"}),
     ];
 
     for setting in &wanted {
@@ -418,4 +410,31 @@ async fn the_settings_wait_until_no_earlier_version_can_run() {
     for setting in &wanted {
         assert_eq!(api.change_settings(setting).await, Ok(true));
     }
+}
+
+#[tokio::test]
+async fn an_agent_from_before_the_previous_release_is_refused() {
+    let (api, admin) = server().await;
+    let agent = api.local(
+        UserInfo::authenticated("system:node:n", &["system:nodes"]),
+        "kubelet",
+    );
+    let outdated = "v1.36.1+kontiki.0.4.0";
+    let node = |version: &str| json!({"metadata": {"name": "n"}, "status": {"nodeInfo": {"kubeletVersion": version}}});
+
+    let refusal = must(&agent, 403, "POST", "/api/v1/nodes", &node(outdated)).await;
+    assert_says(&refusal, "no release before 0.5.0 can run beside these servers");
+
+    // As in the data of an older cluster, or in its backup.
+    must(&admin, 201, "POST", "/api/v1/nodes", &node(outdated)).await;
+    must(&agent, 403, "PUT", "/api/v1/nodes/n/status", &node(outdated)).await;
+    must(&agent, 200, "PUT", "/api/v1/nodes/n", &node(outdated)).await;
+    must(
+        &agent,
+        200,
+        "PUT",
+        "/api/v1/nodes/n/status",
+        &node("v1.36.1+kontiki.0.5.0"),
+    )
+    .await;
 }

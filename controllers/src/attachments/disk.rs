@@ -56,7 +56,7 @@ pub(super) fn names(volume: &Value) -> Vec<String> {
     if names.len() == 1 { Vec::new() } else { names }
 }
 
-/// The names that an attachment has recorded. Those of earlier versions have none.
+/// The names that an attachment has recorded. Those that earlier releases created have none.
 pub(super) fn recorded(attachment: &Value) -> Vec<String> {
     let names = attachment["metadata"]["annotations"][NAMES]
         .as_str()

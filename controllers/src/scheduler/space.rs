@@ -28,7 +28,7 @@ impl<'a> AllocatedSpace<'a> {
         *sum = sum.saturating_add(bytes);
     }
 
-    /// The room that is left. For an agent of an earlier version, that is the disk of the ephemeral
+    /// The room that is left. For a node that reports none, that is the disk of the ephemeral
     /// storage. `None` if that is unknown too.
     pub(super) fn free(&self, node: &Node) -> Option<u64> {
         let reported = node

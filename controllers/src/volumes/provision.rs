@@ -57,7 +57,7 @@ pub(super) fn step(claim: &Value, facts: &ProvisionView<'_>) -> ProvisionAction 
         return ProvisionAction::Reschedule(None);
     };
 
-    // An agent of an earlier version reports no room, and can only create directories.
+    // A node that reports no room, such as one of upstream's kubelet, cannot create a dataset.
     let space = VolumeSpace::of(node);
     let dataset_id = space.map(|_| datasets::FIRST);
     let volume = provisioning::volume(claim, facts.class, provisioning::hostname(node), dataset_id);

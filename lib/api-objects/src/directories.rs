@@ -26,13 +26,13 @@ pub const HOSTNAME: &str = "kubernetes.io/hostname";
 /// The setting of the cluster that says how long nodes keep deleted data, and its default.
 pub const SETTING: (&str, &str) = ("deleted-volumes-age", "1d");
 
-/// Annotation of a Node: the volumes to set aside, separated by commas. Agents of earlier versions delete them at once.
+/// Annotation of a Node: the volumes to set aside, separated by commas.
 pub const UNUSED: &str = "kontiki.local/unused-volumes";
 /// Annotation of a Node: the deleted volumes whose data it has, as [`listing`] writes them.
 pub const KEPT: &str = "kontiki.local/deleted-volumes";
 /// Annotation of a volume, `NODE/UID`: the claim with this uid is gone. That node may set the data aside.
 pub const RELEASED: &str = "kontiki.local/released";
-/// Annotation of a volume: the uid of the Node object that was told. Controllers of earlier versions write `yes`.
+/// Annotation of a volume: the uid of the Node object that was told. Volumes of earlier releases may have `yes`.
 pub const RECLAIMING: &str = "kontiki.local/reclaiming";
 /// Annotation of a volume: a pod has run with it, so a missing directory means lost data.
 pub const USED: &str = "kontiki.local/used";

@@ -127,7 +127,7 @@ pub struct ReplacedImage {
     pub nodes: Vec<String>,
     /// When it was replaced.
     pub since: Timestamp,
-    /// The size of all its blobs. Earlier versions do not record it.
+    /// The size of all its blobs. The records of earlier releases lack it.
     #[serde(default)]
     pub size: u64,
 }

@@ -13,6 +13,7 @@
 //! | [`volume_backups`], [`volume_operations`] | the state of the backups, moves and restores of volumes |
 //! | [`images`] | the records of pushed images, and the messages that distribute them |
 //! | [`rehearsal`] | the rules for the objects in a copy of a cluster |
+//! | [`releases`] | which releases of Kontiki may run beside this one |
 //! | [`settings`] | the removed settings of a cluster, and the defaults of earlier versions |
 //! | [`lean`], [`simulated`], [`pem`] | the form of lists within one process, the marks of simulated nodes, and PEM blocks |
 
@@ -27,6 +28,7 @@ pub mod pem;
 pub mod pod_resources;
 pub mod provisioning;
 pub mod rehearsal;
+pub mod releases;
 pub mod selector;
 pub mod settings;
 pub mod simulated;

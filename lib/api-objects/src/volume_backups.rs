@@ -66,7 +66,7 @@ pub struct CompletedBackup {
     pub destination: String,
     /// The server that wrote it. A directory is one of its host.
     pub server: String,
-    /// The id of that server, which also its backups of the objects have. Earlier versions write none.
+    /// The id of that server, which also its backups of the objects have. The records of earlier releases lack it.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub server_id: String,
     /// Whether the backup would be lost together with the host of the volume.

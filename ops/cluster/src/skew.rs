@@ -1,7 +1,10 @@
 //! Which versions of Kubernetes can belong to one cluster. The rules are upstream's: the servers differ by at most one minor
-//! version, and a node is not newer than the servers and at most three minor versions older.
+//! version, and a node is not newer than the servers and at most three minor versions older. Of Kontiki's releases, only the
+//! previous one may run beside this one.
 
+use api_objects::releases;
 use command::failure::{Failure, FailureCode};
+use raft_store::Store;
 
 /// The version that `/version` and the node agent report.
 pub const VERSION: &str = k8s::version::GIT_VERSION;
@@ -20,6 +23,10 @@ pub(crate) enum JoiningRole {
 /// # Errors
 /// This program is too new or too old.
 pub(crate) fn check(joining: JoiningRole, server: &str, version: &str) -> Result<(), Failure> {
+    if releases::is_outdated(version) {
+        return Err(outdated_cluster(format!("{server} runs {version}")));
+    }
+
     fits(joining, VERSION, version).map_err(|(state, fix)| {
         Failure::new(
             FailureCode::Skew,
@@ -28,6 +35,25 @@ pub(crate) fn check(joining: JoiningRole, server: &str, version: &str) -> Result
         .why(format!("this host has {VERSION}, and the server {version}"))
         .fix(fix)
     })
+}
+
+/// Waits until no release before the previous one can take part in the cluster any more.
+///
+/// # Errors
+/// A member runs such a release.
+pub async fn exclude_outdated_members(store: &Store) -> Result<(), Failure> {
+    store.reach_minimum_level().await.map_err(outdated_cluster)
+}
+
+/// The refusal to run in a cluster of a release before the previous one.
+pub(crate) fn outdated_cluster(why: impl std::fmt::Display) -> Failure {
+    let what = format!(
+        "this version cannot run beside a release before {}",
+        releases::PREVIOUS
+    );
+    Failure::new(FailureCode::Skew, what)
+        .why(why)
+        .fix(releases::REMEDY)
 }
 
 /// Whether this version can be that of the servers, beside a server or a node with another one.
@@ -73,6 +99,20 @@ fn minor(version: &str) -> Option<u32> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn no_host_joins_a_cluster_from_before_the_previous_release() {
+        for role in [JoiningRole::Server, JoiningRole::Node] {
+            let refusal = check(role, "first:6443", "v1.36.1+kontiki.0.4.0").unwrap_err();
+            assert_eq!(refusal.code(), FailureCode::Skew as u8);
+            assert!(
+                refusal
+                    .summary()
+                    .contains("cannot run beside a release before 0.5.0")
+            );
+            assert!(check(role, "first:6443", "v1.36.1+kontiki.0.5.0").is_ok());
+        }
+    }
 
     #[test]
     fn versions_fit_as_in_upstream() {

@@ -11,7 +11,6 @@ use axum::body::Body;
 use http::{Response, StatusCode};
 use json_tree::Value;
 use nodeagent::{ImageName, PullLogin};
-use raft_store::Feature;
 
 use crate::agents::NodeImageClient;
 use crate::answers::RepositoryRecord;
@@ -50,7 +49,7 @@ pub(crate) async fn lookup(
 ) -> Result<ImageLookup, EndpointError> {
     let state = cluster.recent().await;
     let has_pushed = records::entries(&state).next().is_some();
-    let is_sharing = is_sharing(cluster, &state);
+    let is_sharing = state.is_sharing();
 
     if !has_pushed {
         return Ok(ImageLookup {
@@ -117,7 +116,7 @@ impl<'a> AuthorizedPull<'a> {
                 .strip_prefix(':')
                 .map_or_else(|| is_digest(&version[1..]), is_tag);
 
-        if !is_valid || !is_sharing(self.cluster, &self.state) {
+        if !is_valid || !self.state.is_sharing() {
             return None;
         }
 
@@ -239,9 +238,11 @@ impl<'a> AuthorizedPull<'a> {
     fn shared(&self) -> Option<ImageOffer> {
         let (answers, _) = RepositoryRecord::read(&self.state, &self.name.repository);
 
-        answers
-            .offer(&self.name.version, &self.logins())
-            .filter(|_| is_sharing(self.cluster, &self.state))
+        if !self.state.is_sharing() {
+            return None;
+        }
+
+        answers.offer(&self.name.version, &self.logins())
     }
 
     fn logins(&self) -> Vec<PullLogin> {
@@ -272,10 +273,6 @@ impl<'a> AuthorizedPull<'a> {
             format!("{digest} was not offered for the image {}", self.name),
         )
     }
-}
-
-fn is_sharing(cluster: &ClusterAccess, state: &RevisionObjects) -> bool {
-    state.is_sharing() && cluster.store.has(Feature::Images)
 }
 
 /// Whether one of these manifests was pushed, and only to other namespaces.

@@ -13,7 +13,6 @@ use api_objects::images::{
 use axum::body::{Body, Bytes};
 use http::StatusCode;
 use nodeagent::ImageName;
-use raft_store::Feature;
 use values::command_line;
 
 use crate::agents::NodeImageClient;
@@ -53,14 +52,6 @@ impl<'a> AuthorizedPush<'a> {
         name: ImageName,
     ) -> Result<Self, EndpointError> {
         let state = cluster.current().await?;
-
-        if !cluster.store.has(Feature::Images) {
-            let why = "servers of the previous version would not know pushed images; first run `kontiki upgrade commit`, which \
-                keeps them out of the cluster";
-
-            return Err(EndpointError::new(StatusCode::CONFLICT, why));
-        }
-
         let scope = ImageScope::of(&state, namespace)?;
         let object = state.object("namespaces", "", namespace).unwrap_or_default();
 

@@ -12,7 +12,7 @@ use controller_runtime::events::EventApi;
 use controller_runtime::{Client, EventRecorder, EventType, ObjectReference};
 use json_tree::Value;
 use kontiki_backup::destination::KnownDirectory;
-use raft_store::{Feature, MemberId, Store, View};
+use raft_store::{MemberId, Store, View};
 use tokio_util::sync::CancellationToken;
 
 use crate::inventory::{BuiltInVolume, DecryptingView};
@@ -149,11 +149,6 @@ impl VolumeOpsContext {
         tasks::spawn_blocking(move || known.check(&destination))
             .await
             .step("cannot check the destination")?
-    }
-
-    /// Whether all servers understand datasets.
-    pub fn is_enabled(&self) -> bool {
-        self.store.has(Feature::Datasets)
     }
 
     /// The entry of this server in [`VolumeOpsContext::servers`]. If it is not listed, its id is also its name.

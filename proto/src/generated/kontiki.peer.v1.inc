@@ -113,8 +113,7 @@ pub struct VoteReply {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SnapshotChunk {
-    /// CRC-32 of `bytes`, so that a damaged chunk is refused on arrival. Older
-    /// members do not send it.
+    /// CRC-32 of `bytes`, so that a damaged chunk is refused on arrival.
     #[prost(fixed32, optional, tag = "3")]
     pub crc: ::core::option::Option<u32>,
     #[prost(oneof = "snapshot_chunk::Part", tags = "1, 2")]
@@ -235,20 +234,20 @@ pub struct ReadIndexReply {
     /// levels do not send it, which means 0.
     #[prost(uint32, tag = "2")]
     pub feature_level: u32,
-    /// Index of the last entry in the member's log. 0 if its version does not send it.
+    /// Index of the last entry in the member's log.
     #[prost(uint64, tag = "3")]
     pub last_index: u64,
     /// Log index of the committed membership, if the sender of the request does not
     /// belong to it. Otherwise 0.
     #[prost(uint64, tag = "4")]
     pub excluded_at: u64,
-    /// The member's clock in milliseconds since 1970. 0 if its version does not send it.
+    /// The member's clock in milliseconds since 1970.
     #[prost(uint64, tag = "5")]
     pub time_ms: u64,
-    /// The version of the member's program. Empty if it does not send it.
+    /// The version of the member's program.
     #[prost(string, tag = "6")]
     pub version: ::prost::alloc::string::String,
-    /// The address that the member was started with. Empty if it does not send it.
+    /// The address that the member was started with.
     #[prost(string, tag = "7")]
     pub address: ::prost::alloc::string::String,
     /// The address at which the member calls the sender, if the request has one.
@@ -321,7 +320,7 @@ pub struct AdmitRequest {
     pub envelope: ::core::option::Option<Envelope>,
     #[prost(message, optional, tag = "2")]
     pub member: ::core::option::Option<super::super::store::v1::Member>,
-    /// Replaces `member` for a witness, so that older versions refuse the request.
+    /// Replaces `member` for a witness.
     #[prost(message, optional, tag = "3")]
     pub witness: ::core::option::Option<super::super::store::v1::Member>,
 }
@@ -371,7 +370,7 @@ pub mod remove_reply {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum ReplicationState {
-    /// Its version does not send the state.
+    /// The member has not answered.
     Unspecified = 0,
     /// It has contact with the leader, and stores its entries.
     Replicating = 1,
@@ -527,8 +526,7 @@ pub mod peer_client {
                 .insert(GrpcMethod::new("kontiki.peer.v1.Peer", "Append"));
             self.inner.unary(req, path, codec).await
         }
-        /// As Append, with one reply to each request. Older members do not have this
-        /// method, and get Append instead.
+        /// As Append, with one reply to each request.
         pub async fn append_stream(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::AppendRequest>,
@@ -639,7 +637,8 @@ pub mod peer_client {
             self.inner.unary(req, path, codec).await
         }
         /// Returns the index that a linearizable read has to wait for, and the feature
-        /// level that the member supports. Every version answers this method.
+        /// level that the member supports. Every release answers this method, so it also
+        /// finds the members that are too old.
         pub async fn read_index(
             &mut self,
             request: impl tonic::IntoRequest<super::ReadIndexRequest>,
@@ -753,8 +752,7 @@ pub mod peer_client {
                 .insert(GrpcMethod::new("kontiki.peer.v1.Peer", "FetchSnapshot"));
             self.inner.server_streaming(req, path, codec).await
         }
-        /// Returns a part of the member's history. Older members do not have this method;
-        /// the sender then asks another one, or keeps its shorter history.
+        /// Returns a part of the member's history.
         pub async fn fetch_history(
             &mut self,
             request: impl tonic::IntoRequest<super::HistoryRequest>,
@@ -776,8 +774,7 @@ pub mod peer_client {
                 .insert(GrpcMethod::new("kontiki.peer.v1.Peer", "FetchHistory"));
             self.inner.unary(req, path, codec).await
         }
-        /// Returns what the member reports about its own health. Older members do not have
-        /// this method; the sender then reports their health as unknown.
+        /// Returns what the member reports about its own health.
         pub async fn fetch_summary(
             &mut self,
             request: impl tonic::IntoRequest<super::SummaryRequest>,
@@ -827,8 +824,7 @@ pub mod peer_server {
             >
             + std::marker::Send
             + 'static;
-        /// As Append, with one reply to each request. Older members do not have this
-        /// method, and get Append instead.
+        /// As Append, with one reply to each request.
         async fn append_stream(
             &self,
             request: tonic::Request<tonic::Streaming<super::AppendRequest>>,
@@ -855,7 +851,8 @@ pub mod peer_server {
             request: tonic::Request<super::TransferRequest>,
         ) -> std::result::Result<tonic::Response<super::TransferReply>, tonic::Status>;
         /// Returns the index that a linearizable read has to wait for, and the feature
-        /// level that the member supports. Every version answers this method.
+        /// level that the member supports. Every release answers this method, so it also
+        /// finds the members that are too old.
         async fn read_index(
             &self,
             request: tonic::Request<super::ReadIndexRequest>,
@@ -890,14 +887,12 @@ pub mod peer_server {
             tonic::Response<Self::FetchSnapshotStream>,
             tonic::Status,
         >;
-        /// Returns a part of the member's history. Older members do not have this method;
-        /// the sender then asks another one, or keeps its shorter history.
+        /// Returns a part of the member's history.
         async fn fetch_history(
             &self,
             request: tonic::Request<super::HistoryRequest>,
         ) -> std::result::Result<tonic::Response<super::HistoryReply>, tonic::Status>;
-        /// Returns what the member reports about its own health. Older members do not have
-        /// this method; the sender then reports their health as unknown.
+        /// Returns what the member reports about its own health.
         async fn fetch_summary(
             &self,
             request: tonic::Request<super::SummaryRequest>,

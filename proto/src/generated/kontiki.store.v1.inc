@@ -349,7 +349,7 @@ pub struct Vote {
     #[prost(bool, tag = "3")]
     pub committed: bool,
 }
-/// Follows the Vote in its stored record, where older versions ignore it.
+/// Follows the Vote in its stored record. The logs of earlier releases lack it.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct VoteFloor {
     /// The member votes only in later terms.

@@ -27,7 +27,7 @@ struct EntryMemo {
     is_checked: AtomicBool,
     /// See [`Entry::is_canonical`].
     is_canonical: AtomicBool,
-    /// Only a state below [`crate::Feature::CompactState`] asks for it.
+    /// Only a state below [`crate::earlier_levels::COMPACT_STATE`] asks for it.
     sha256: OnceLock<Box<[u64; 4]>>,
 }
 

@@ -1,7 +1,7 @@
-//! Feature levels: what the servers of a cluster may write while some of them still run an older version.
+//! Feature levels: what the servers of a cluster may write while some of them still run the previous release.
 //!
 //! This module is the only place that decides which level a feature needs. docs/internals/checklists/feature-level.md describes
-//! how to add one.
+//! how to add one. [`crate::earlier_levels`] has what the stored data of lower levels still needs.
 //!
 //! Upstream: `go.etcd.io/etcd/server/v3/etcdserver/version`.
 
@@ -10,66 +10,25 @@ use crate::types::CommandBody;
 /// The highest feature level that this version supports.
 pub const FEATURE_LEVEL_MAX: u32 = 7;
 
-/// Something that an earlier version cannot read, or a change in what `apply` does with a command. It may only be used
+/// The level of the previous release. A program that does not support it cannot run beside this one, so the features up to this
+/// level need no gate.
+pub const FEATURE_LEVEL_MIN: u32 = 6;
+
+/// Something that the previous release cannot read, or a change in what `apply` does with a command. It may only be used
 /// once the replicated level has reached [`Feature::level`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Feature {
-    /// Snapshots of format 2, whose header names a feature level above 0. Versions without feature levels refuse the
-    /// format, so that they cannot start from a state whose later commands they would misread.
-    LeveledSnapshots,
-    /// The settings of the cluster for node ports, tokens and Pod Security. Earlier versions would not apply them.
-    AccessSettings,
-    /// The setting `ingress-annotations=apply`. An earlier leader would serve Ingresses without their logins.
-    IngressAnnotations,
-    /// The settings `sized-volumes` and `volume-backup-interval`, and operations on volumes. An earlier leader would not delete
-    /// the new volumes, and would schedule pods to a volume that is being moved.
-    Datasets,
-    /// The state hash in the form [`crate::HashForm::Xxh3`], and snapshots that have this hash and store similar objects as edits.
-    /// Earlier versions could neither compare the hash nor read the snapshots and backups.
-    CompactState,
-    /// Members that are witnesses. An earlier version would drop the mark from the membership, and take them for servers.
-    Witnesses,
-    /// Pushed images, and the settings `share-images` and `pushed-images-size`. An earlier server would not protect their records,
-    /// and would send its nodes to a registry for them.
-    Images,
-    /// The setting `preview` and the feature gates that came with it. An earlier server would ignore all gates, and drop the
-    /// certificates from the volumes of new pods.
-    Preview,
-    /// The feature gates and settings that came after the preview. An earlier server would ignore such a setting, and all gates
-    /// if the list names one that it does not know.
-    LaterSettings,
-    /// A setting that is not stored has the same default in every cluster. An earlier server would use its own default, so a
-    /// cluster stores the values that its applications depend on before it gets this level.
+    /// Upgrade from 0.5.0: a setting that is not stored has the same default in every cluster. That release would use its own
+    /// default, so a cluster stores the values that its applications depend on before it gets this level.
     UniformDefaults,
-    /// Backups of format 2, which are compressed and encrypted. An earlier server would take them for damaged ones.
+    /// Upgrade from 0.5.0: backups of format 2, which are compressed and encrypted. That release would take them for damaged ones.
     EncryptedBackups,
 }
 
 impl Feature {
-    /// Every feature.
-    pub const ALL: [Self; 11] = [
-        Self::LeveledSnapshots,
-        Self::AccessSettings,
-        Self::IngressAnnotations,
-        Self::Datasets,
-        Self::CompactState,
-        Self::Witnesses,
-        Self::Images,
-        Self::Preview,
-        Self::LaterSettings,
-        Self::UniformDefaults,
-        Self::EncryptedBackups,
-    ];
-
     /// The lowest level at which the feature may be used.
     pub const fn level(self) -> u32 {
         match self {
-            Self::LeveledSnapshots => 1,
-            Self::AccessSettings => 2,
-            Self::IngressAnnotations => 3,
-            Self::Datasets | Self::CompactState | Self::Witnesses | Self::Images => 4,
-            Self::Preview => 5,
-            Self::LaterSettings => 6,
             Self::UniformDefaults | Self::EncryptedBackups => 7,
         }
     }
@@ -111,9 +70,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_highest_level_is_that_of_the_newest_feature() {
-        let highest = Feature::ALL.iter().map(|feature| feature.level()).max();
-        assert_eq!(highest, Some(FEATURE_LEVEL_MAX));
+    fn the_features_of_this_release_share_the_level_after_that_of_the_previous_one() {
+        assert_eq!(FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN + 1);
+        assert_eq!(Feature::UniformDefaults.level(), FEATURE_LEVEL_MAX);
+        assert_eq!(Feature::EncryptedBackups.level(), FEATURE_LEVEL_MAX);
     }
 
     #[test]

@@ -8,7 +8,7 @@ use std::fmt;
 use sha2::{Digest as _, Sha256};
 use twox_hash::{XxHash3_64, XxHash3_128};
 
-use crate::feature::Feature;
+use crate::earlier_levels::COMPACT_STATE;
 use crate::fields::delimited;
 use crate::types::{Revision, StoredObject};
 
@@ -38,7 +38,7 @@ enum Hasher {
 impl HashForm {
     /// The form that the members of a cluster use at a feature level.
     pub fn at(feature_level: u32) -> Self {
-        if feature_level >= Feature::CompactState.level() {
+        if feature_level >= COMPACT_STATE {
             Self::Xxh3
         } else {
             Self::Sha256

@@ -26,12 +26,14 @@
 //! | `object_bytes`, `bases`, `edits` | keep similar objects as edits of a common base |
 //! | `hash` | the hash by which members compare their states |
 //! | [`feature`] | the feature levels, which let versions differ during an upgrade |
+//! | [`earlier_levels`] | the forms of the state in the stored data of earlier releases |
 //! | [`wire`], [`encode`], [`decode`], [`records`] | the formats of commands and of the records of a snapshot |
 //!
 //! Upstream: `go.etcd.io/etcd/server/v3/storage/mvcc`.
 
 mod bases;
 pub mod decode;
+pub mod earlier_levels;
 mod edits;
 pub mod encode;
 mod entry;
@@ -52,7 +54,7 @@ mod view;
 pub mod wire;
 
 pub use entry::{Change, ChangeKind, CommandOutcome, Entry, REFUSED_BY_FENCE, REFUSED_BY_LEVEL};
-pub use feature::{FEATURE_LEVEL_MAX, Feature};
+pub use feature::{FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN, Feature};
 pub use hash::{Checksum, HashForm, StateHash};
 pub use history::{Compacted, RecentHistory};
 pub use index::is_indexed;

@@ -3,7 +3,7 @@
 //! The objects come first, then the history. A version that the history shares with the state or with an earlier change
 //! is referred to by its revision instead of being repeated, so that it is also shared after a restart.
 //!
-//! From [`Feature::CompactState`] on, a version may be an edit of an earlier record. The bases are chosen anew: one in memory may be
+//! From [`COMPACT_STATE`] on, a version may be an edit of an earlier record. The bases are chosen anew: one in memory may be
 //! the content of a deleted object, which must not get into a backup, and equal states get equal records.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -15,9 +15,9 @@ use proto::store as wire;
 
 use crate::bases::Bases;
 use crate::decode::{self, TransactionDecoder};
+use crate::earlier_levels::COMPACT_STATE;
 use crate::edits::{self, TEXT_BYTES_MAX};
 use crate::entry::{Change, ChangeKind, Entry};
-use crate::feature::Feature;
 use crate::fields::FieldWriter;
 use crate::hash::{HashForm, StateHash};
 use crate::object_bytes::{BytesLayout, EditBase, ObjectBytes};
@@ -36,7 +36,7 @@ const UNDECODABLE: MalformedMessage = MalformedMessage {
 pub fn write<E>(state: &StoreState, mut emit: impl FnMut(&[u8]) -> Result<(), E>) -> Result<(), E> {
     let mut writer = RecordEncoder::default();
     let mut record = Vec::new();
-    writer.shares = state.has(Feature::CompactState);
+    writer.shares = state.feature_level() >= COMPACT_STATE;
 
     for entry in state.view().entries() {
         record.clear();

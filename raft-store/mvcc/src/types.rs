@@ -168,7 +168,7 @@ pub(crate) fn is_same(one: &Arc<str>, other: &Arc<str>) -> bool {
     Arc::ptr_eq(one, other) || one == other
 }
 
-/// Who proposed a transaction, and when. It is only reported: a member may lack it if an older version passed the command on.
+/// Who proposed a transaction, and when. It is only reported, and the stored data of earlier releases may lack it.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct WriteOrigin {
     /// The proposer's clock in microseconds since 1970.

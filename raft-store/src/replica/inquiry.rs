@@ -1,6 +1,6 @@
 //! After each start, asks the other voters for their terms and positions, until this member follows a leader.
 //!
-//! The question is a pre-vote for term 0. Every version refuses that at once, without an effect, and tells its vote and its last
+//! The question is a pre-vote for term 0. A voter refuses that at once, without an effect, and tells its vote and its last
 //! entry. A voter that does not answer is not waited for, so that a cluster starts with any quorum.
 
 use std::convert::Infallible;

@@ -1,13 +1,13 @@
 //! Feature levels of the members: asks which levels they support, and keeps members out that do not support the
 //! cluster's level.
 //!
-//! A member is asked with `ReadIndex`, because every version answers it; versions without feature levels leave the
-//! field out, which means 0. The answer is never stored: a server may be restarted with an older version at any time.
+//! A member is asked with `ReadIndex`, because every release answers it; those without feature levels leave the
+//! field out, which means 0. The answer is never stored: a server may be rolled back at any time.
 
 use std::time::Duration;
 
 use futures::future::join_all;
-use mvcc::FEATURE_LEVEL_MAX;
+use mvcc::{FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN};
 use openraft::rt::WatchReceiver as _;
 use proto::peer::{self as wire, ReplicationState};
 
@@ -43,13 +43,13 @@ pub struct MemberLevel {
     pub member: MemberInfo,
     /// The highest feature level that the member supports.
     pub supported: Result<u32, NoAnswerError>,
-    /// Index of the last entry in the member's log, if the member has answered and its version sends it.
+    /// Index of the last entry in the member's log, if the member has answered.
     pub last_index: Option<u64>,
     /// The version of the member's program, under the same condition.
     pub version: Option<String>,
     /// How far the member's clock is ahead of that of the asking member, less the time of the answer on the network.
     pub skew_ms: Option<i64>,
-    /// Whether the member receives the log; unspecified if it has not answered, or its version does not send it.
+    /// Whether the member receives the log; unspecified if it has not answered.
     pub replication: ReplicationState,
 }
 
@@ -59,7 +59,7 @@ pub enum RaiseLevelError {
     /// A member runs a version that does not support the level.
     #[error("server {member} at {address} supports feature level {supported}, not {wanted}")]
     Unsupported {
-        /// The member that runs the older version.
+        /// The member that lacks the level.
         member: MemberId,
         /// Its address.
         address: String,
@@ -89,7 +89,34 @@ pub enum RaiseLevelError {
     Propose(#[from] ProposeError),
 }
 
+/// A member that runs a release before the previous one.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "member {member} at {address} supports feature level {supported}, and this version needs at least \
+     {FEATURE_LEVEL_MIN}"
+)]
+pub struct OutdatedMember {
+    /// Its id.
+    pub member: MemberId,
+    /// Its address.
+    pub address: String,
+    /// The highest level that it supports.
+    pub supported: u32,
+}
+
 impl MemberLevel {
+    /// Checks that the member may run beside this one. A member that has not answered passes.
+    pub(crate) fn check_minimum(&self) -> Result<(), OutdatedMember> {
+        match self.supported {
+            Ok(supported) if supported < FEATURE_LEVEL_MIN => Err(OutdatedMember {
+                member: self.member.id,
+                address: self.member.address.clone(),
+                supported,
+            }),
+            Ok(_) | Err(_) => Ok(()),
+        }
+    }
+
     /// Checks that the member supports a level.
     pub(crate) fn check(&self, wanted: u32) -> Result<(), RaiseLevelError> {
         let member = self.member.id;
@@ -128,13 +155,8 @@ impl Member {
         let asking = members.into_iter().map(|member| async {
             let asked = self.ask(member.id, &member.address).await;
 
-            let last_index = asked
-                .as_ref()
-                .ok()
-                .map(|reply| reply.last_index)
-                .filter(|index| *index > 0);
-
-            let reply = asked.as_ref().ok().filter(|reply| !reply.version.is_empty());
+            let reply = asked.as_ref().ok();
+            let last_index = reply.map(|reply| reply.last_index);
             let version = reply.map(|reply| reply.version.clone());
             let skew_ms = reply.and_then(|reply| reply.time_ms.checked_signed_diff(self.time_ms()));
 
@@ -219,12 +241,13 @@ impl Member {
         if is_member { 0 } else { membership_index(committed) }
     }
 
-    /// Checks that a newcomer supports the cluster's feature level, and runs in its role. At level 0 every version does.
+    /// Checks that a newcomer supports the cluster's feature level, and runs in its role.
     pub(super) async fn check_newcomer(&self, id: MemberId, peer: &RaftNode) -> Result<(), MembershipError> {
         let used = self.feature_level();
         let address = &peer.address;
         let wanted = role(peer.is_witness);
 
+        // A store leaves level 0 when it starts, and asks all members for that.
         if used == 0 {
             return Ok(());
         }

@@ -7,7 +7,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mvcc::Feature;
 #[cfg(test)]
 use openraft::EntryPayload;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
@@ -219,7 +218,7 @@ impl Member {
         }
 
         if peer.is_witness && known.is_none() {
-            self.check_new_witness().await?;
+            witness::check_room(self.membership().membership()).map_err(refusal)?;
         }
 
         self.give_up_soleness();
@@ -240,33 +239,6 @@ impl Member {
         }
 
         promoted
-    }
-
-    /// Checks that the cluster can take one more witness.
-    async fn check_new_witness(&self) -> Result<(), MembershipError> {
-        let needed = Feature::Witnesses.level();
-
-        if self.feature_level() < needed {
-            // A new leader may not have applied the entry that raised the level.
-            let confirmed = self.confirm(Instant::now() + CHANGE_MAX).await;
-
-            confirmed.map_err(|error| MembershipError::Unknown {
-                reason: error.to_string(),
-            })?;
-        }
-
-        let used = self.feature_level();
-
-        if used < needed {
-            return Err(MembershipError::Refused {
-                reason: format!(
-                    "a witness needs feature level {needed}, and the cluster uses level {used}; upgrade all servers, \
-                     and run `kontiki upgrade commit`"
-                ),
-            });
-        }
-
-        witness::check_room(self.membership().membership()).map_err(refusal)
     }
 
     /// Makes a learner a voter once it has caught up.

@@ -42,7 +42,7 @@ pub mod untrusted;
 mod witness;
 
 use applier::Applier;
-pub use levels::{MemberLevel, NoAnswerError, RaiseLevelError};
+pub use levels::{MemberLevel, NoAnswerError, OutdatedMember, RaiseLevelError};
 use log_store::LogStore;
 pub(crate) use medium::{LOG, SNAPSHOTS};
 pub use medium::{RaftStorage, check_unused};

@@ -1,6 +1,6 @@
 //! Changes the address of a member that was started with another address than the membership has.
 //!
-//! The member tells its address to the others with `ReadIndex`, whose new fields older versions ignore. Each of them checks that the
+//! The member tells its address to the others with `ReadIndex`. Each of them checks that the
 //! member answers there and that no other process answers for it at the old address, and then calls it at the new one. This
 //! needs no quorum. The leader also writes the address into the membership.
 //!

@@ -6,9 +6,8 @@
 //! checksum of everything before                     32 bytes
 //! ```
 //!
-//! From [`Feature::CompactState`] on, XXH3-128 replaces SHA-256 in the checksum and the state hash, and objects may be edits of
-//! earlier ones; see [`mvcc::records`]. Only the header says so. The format version stays, so that an earlier version reads the level
-//! and asks for a newer program instead of reporting damage.
+//! From [`mvcc::earlier_levels::COMPACT_STATE`] on, XXH3-128 replaces SHA-256 in the checksum and the state hash, and objects may be edits of
+//! earlier ones; see [`mvcc::records`]. Only the header says so.
 //!
 //! A file gets its final name only after it is complete and synced to disk. A snapshot is used only if its checksum,
 //! its record counts and the hash of the restored state are correct.
@@ -26,8 +25,9 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
+use mvcc::earlier_levels::LEVELED_SNAPSHOTS;
 use mvcc::records::{self, StateRestorer};
-use mvcc::{Checksum, Feature, HashForm, Revision, StoreState};
+use mvcc::{Checksum, HashForm, Revision, StoreState};
 use openraft::RaftSnapshotBuilder;
 use prost::Message;
 use proto::FORMAT_VERSION;
@@ -48,7 +48,7 @@ const MAGIC: &[u8; 8] = b"KNTKSNAP";
 /// Length of the magic and the format version.
 pub(crate) const HEAD: usize = MAGIC.len() + 1;
 
-/// The format of a snapshot whose header names a feature level above 0, see [`Feature::LeveledSnapshots`]. Otherwise it
+/// The format of a snapshot whose header names a feature level above 0, see [`LEVELED_SNAPSHOTS`]. Otherwise it
 /// is the same as [`FORMAT_VERSION`].
 const FORMAT_LEVELED: u8 = 2;
 
@@ -470,7 +470,7 @@ pub(super) fn encode(contents: &SnapshotContents, writer: &mut dyn Write) -> io:
 
     writer.write_all(MAGIC)?;
 
-    writer.write_all(&[if state.has(Feature::LeveledSnapshots) {
+    writer.write_all(&[if state.feature_level() >= LEVELED_SNAPSHOTS {
         FORMAT_LEVELED
     } else {
         FORMAT_VERSION
@@ -606,9 +606,7 @@ fn checked_header(head: &[u8], record: &[u8]) -> io::Result<(wire::SnapshotHeade
 
     let is_leveled = head.last() == Some(&FORMAT_LEVELED);
 
-    if is_leveled != (header.feature_level >= Feature::LeveledSnapshots.level())
-        || header.hash_form.max(1) != form as u32
-    {
+    if is_leveled != (header.feature_level >= LEVELED_SNAPSHOTS) || header.hash_form.max(1) != form as u32 {
         return Err(damaged(
             "the format of a snapshot does not match its feature level",
         ));

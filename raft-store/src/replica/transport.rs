@@ -125,7 +125,7 @@ pub enum PeerReply {
     Fetch(SnapshotBody),
     /// To [`PeerRequest::History`].
     History(message::HistoryReply),
-    /// To [`PeerRequest::Summary`]. Its time is 0 if the version of the member does not know the request.
+    /// To [`PeerRequest::Summary`].
     Summary(message::SummaryReply),
 }
 

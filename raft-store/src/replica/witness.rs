@@ -26,8 +26,7 @@ pub(super) enum WitnessRuleError {
     TooFewServers { id: u64 },
 }
 
-/// The request of a newcomer to become a member. A witness is named in a field of its own, so that a leader of an older version
-/// refuses the request instead of admitting a server.
+/// The request of a newcomer to become a member. A witness is named in a field of its own.
 pub fn admission(envelope: wire::Envelope, newcomer: stored::Member) -> PeerRequest {
     let (member, witness) = if newcomer.is_witness {
         (None, Some(newcomer))

@@ -1,15 +1,18 @@
 //! The feature level is raised only if every member supports it, and never goes back.
 
-use mvcc::FEATURE_LEVEL_MAX;
+use mvcc::{FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN};
 use prost::Message as _;
 use proto::store::command::Body;
 use proto::store::{Command, LogEntry, RaiseFeatureLevel, log_entry};
 
-use super::fixture::{Computer, applied, put};
+use super::fixture::{Computer, applied, content, put};
 use super::wires::ThreeVoters;
 use crate::log::{FaultyBackend, LogBackend as _, LogOp, LogRecord};
 use crate::peers::{BootstrapMode, PeerRequest, message};
-use crate::{Env, MemberId, MembershipError, OpenError, RaftStorage, RaiseLevelError, Store, StoreOptions};
+use crate::{
+    Env, MemberId, MembershipError, OpenError, OutdatedMember, RaftStorage, RaiseLevelError, Store,
+    StoreOptions,
+};
 
 async fn levels(trio: &ThreeVoters) -> [u32; 3] {
     for store in &trio.stores {
@@ -78,19 +81,19 @@ async fn the_level_is_not_raised_while_a_member_does_not_support_it() {
     let member = MemberId(other as u64 + 1);
     let address = format!("member-{}", other + 1);
 
-    trio.wires.set_old(member, true);
+    trio.wires.set_supported(member, FEATURE_LEVEL_MIN);
     let refused = trio.stores[leader].raise_feature_level().await;
 
     let unsupported = RaiseLevelError::Unsupported {
         member,
         address: address.clone(),
-        supported: 0,
+        supported: FEATURE_LEVEL_MIN,
         wanted: FEATURE_LEVEL_MAX,
     };
 
     assert_eq!(refused, Err(unsupported));
 
-    trio.wires.set_old(member, false);
+    trio.wires.set_supported(member, FEATURE_LEVEL_MAX);
     trio.wires.cut(member);
     let refused = trio.stores[leader].raise_feature_level().await;
 
@@ -114,32 +117,116 @@ async fn the_level_is_not_raised_while_a_member_does_not_support_it() {
 
 #[tokio::test(start_paused = true)]
 async fn a_server_that_does_not_support_the_level_cannot_join() {
+    for used in [FEATURE_LEVEL_MIN, FEATURE_LEVEL_MAX] {
+        let trio = ThreeVoters::new().await;
+        let leader = &trio.stores[trio.leader(&[0, 1, 2]).await];
+        let _newcomer = trio
+            .wires
+            .boot(&Computer::default(), 4, BootstrapMode::Join)
+            .await;
+        leader.raise_to(used).await.expect("all members support it");
+
+        trio.wires.set_supported(MemberId(4), used - 1);
+        let refused = leader.admit(MemberId(4), "member-4").await;
+
+        let Err(MembershipError::Refused { reason }) = refused else {
+            panic!("{refused:?}")
+        };
+
+        let expected = format!(
+            "uses feature level {used}, and the new server supports levels up to {}",
+            used - 1
+        );
+        assert!(reason.contains(&expected), "{reason}");
+        assert_eq!(leader.members().len(), 3);
+
+        trio.wires.set_supported(MemberId(4), used);
+        assert_eq!(leader.admit(MemberId(4), "member-4").await, Ok(()));
+    }
+}
+
+/// The members restore a snapshot and replay a log that were both written at the stored level. The third one starts late.
+#[tokio::test(start_paused = true)]
+async fn a_stopped_cluster_of_every_level_starts_with_a_quorum() {
+    for stored in 0..=FEATURE_LEVEL_MAX {
+        let mut trio = ThreeVoters::new().await;
+        applied(&trio.stores[0], put("first", "before the level")).await;
+        trio.stores[0]
+            .raise_to(stored)
+            .await
+            .expect("all members support it");
+        trio.stores[0].snapshot().await.expect("it runs");
+        let last = applied(&trio.stores[0], put("second", "after the snapshot")).await;
+        assert_eq!(levels(&trio).await, [stored; 3]);
+
+        for (store, member) in trio.stores.iter().zip(1..) {
+            trio.wires.kill(store, MemberId(member)).await;
+        }
+
+        for (index, member) in [(0, 1), (1, 2)] {
+            trio.stores[index] = trio
+                .wires
+                .boot(&trio.computers[index], member, BootstrapMode::Join)
+                .await;
+        }
+
+        let reached = tokio::join!(
+            trio.stores[0].reach_minimum_level(),
+            trio.stores[1].reach_minimum_level()
+        );
+        assert_eq!(reached, (Ok(()), Ok(())), "level {stored}");
+
+        trio.stores[2] = trio.wires.boot(&trio.computers[2], 3, BootstrapMode::Join).await;
+        assert_eq!(
+            trio.stores[2].reach_minimum_level().await,
+            Ok(()),
+            "level {stored}"
+        );
+        assert_eq!(levels(&trio).await, [stored.max(FEATURE_LEVEL_MIN); 3]);
+
+        for store in &trio.stores {
+            assert_eq!(content(store, "first").as_deref(), Some("before the level"));
+            assert_eq!(content(store, "second").as_deref(), Some("after the snapshot"));
+            assert_eq!(store.revision(), last);
+            assert_eq!(store.hash(), trio.stores[0].hash(), "level {stored}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_the_previous_release_runs_beside_this_one() {
     let trio = ThreeVoters::new().await;
-    let leader = trio.leader(&[0, 1, 2]).await;
-    trio.wires.set_old(MemberId(4), true);
-
-    let _newcomer = trio
-        .wires
-        .boot(&Computer::default(), 4, BootstrapMode::Join)
-        .await;
-
-    trio.stores[leader]
-        .raise_feature_level()
+    let stored = FEATURE_LEVEL_MIN - 1;
+    trio.stores[0]
+        .raise_to(stored)
         .await
         .expect("all members support it");
+    trio.wires.set_supported(MemberId(3), stored);
 
-    let refused = trio.stores[leader].admit(MemberId(4), "member-4").await;
-
-    let Err(MembershipError::Refused { reason }) = refused else {
-        panic!("{refused:?}")
+    let outdated = OutdatedMember {
+        member: MemberId(3),
+        address: "member-3".into(),
+        supported: stored,
     };
 
-    assert!(
-        reason.contains(&format!("uses feature level {FEATURE_LEVEL_MAX}")) && reason.contains("up to 0"),
-        "{reason}"
+    assert_eq!(trio.stores[1].reach_minimum_level().await, Err(outdated));
+    assert_eq!(
+        levels(&trio).await,
+        [stored; 3],
+        "the refused server can roll back"
     );
 
-    assert_eq!(trio.stores[leader].members().len(), 3);
+    trio.wires.set_supported(MemberId(3), FEATURE_LEVEL_MIN);
+    assert_eq!(trio.stores[1].reach_minimum_level().await, Ok(()));
+    assert_eq!(
+        levels(&trio).await,
+        [FEATURE_LEVEL_MIN; 3],
+        "only a commit goes further"
+    );
+
+    // Once the level keeps it out, such a member no longer stops the others.
+    trio.wires.set_supported(MemberId(3), stored);
+    assert_eq!(trio.stores[0].reach_minimum_level().await, Ok(()));
 }
 
 /// A member that joins between the question and the command has not been asked.

@@ -30,8 +30,8 @@ pub(super) struct TestNetwork {
     silent: Arc<Mutex<BTreeSet<u64>>>,
     /// A member that receives no entries, but all other requests.
     starved: Arc<Mutex<Option<MemberId>>>,
-    /// Members that run a version without feature levels.
-    old: Arc<Mutex<BTreeSet<u64>>>,
+    /// The highest feature levels of the members that run another release.
+    levels: Arc<Mutex<BTreeMap<u64, u32>>>,
     /// Whether every proposal is delivered twice.
     pub(super) twice: Arc<AtomicBool>,
     /// Whether a bit of every snapshot is changed.
@@ -165,28 +165,20 @@ impl TestNetwork {
         }
     }
 
-    /// Removes from a reply what the version of its sender does not know.
-    fn age(&self, member: u64, reply: PeerReply) -> PeerReply {
-        match reply {
-            PeerReply::ReadIndex(reply) if self.old.lock().expect("not poisoned").contains(&member) => {
-                PeerReply::ReadIndex(message::ReadIndexReply {
-                    feature_level: 0,
-                    ..reply
-                })
-            }
-            other => other,
+    /// Gives a reply the feature level of its sender's release.
+    fn age(&self, member: u64, mut reply: PeerReply) -> PeerReply {
+        if let PeerReply::ReadIndex(reply) = &mut reply
+            && let Some(level) = self.levels.lock().expect("not poisoned").get(&member)
+        {
+            reply.feature_level = *level;
         }
+
+        reply
     }
 
-    /// Sets whether a member runs a version without feature levels.
-    pub(super) fn set_old(&self, member: MemberId, is_old: bool) {
-        let mut old = self.old.lock().expect("not poisoned");
-
-        if is_old {
-            old.insert(member.0)
-        } else {
-            old.remove(&member.0)
-        };
+    /// Sets the highest feature level that a member says it supports.
+    pub(super) fn set_supported(&self, member: MemberId, level: u32) {
+        self.levels.lock().expect("not poisoned").insert(member.0, level);
     }
 
     fn is_cut(&self, member: u64) -> bool {

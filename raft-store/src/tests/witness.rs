@@ -181,7 +181,7 @@ async fn leadership_is_not_transferred_to_a_witness_or_to_a_silent_server() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_witness_needs_the_feature_level_and_its_own_role() {
+async fn a_witness_joins_only_in_its_own_role() {
     let wires = TestNetwork::default();
     let computers = <[Computer; 4]>::default();
     let first = wires.boot(&computers[0], 1, BootstrapMode::NewCluster).await;
@@ -190,11 +190,6 @@ async fn a_witness_needs_the_feature_level_and_its_own_role() {
     let _witnesses = (
         witness(&wires, &computers[2], 3).await,
         witness(&wires, &computers[3], 4).await,
-    );
-
-    assert_refused(
-        first.admit_witness(WITNESS, "member-3").await,
-        "needs feature level",
     );
 
     first.raise_feature_level().await.expect("it is alone");
@@ -223,8 +218,8 @@ async fn a_witness_needs_the_feature_level_and_its_own_role() {
     );
 
     assert!(
-        matches!(&request, PeerRequest::Admit(old) if old.member.is_none()),
-        "older leaders refuse it"
+        matches!(&request, PeerRequest::Admit(admit) if admit.member.is_none()),
+        "the certificate of a witness allows no other form"
     );
 
     assert!(matches!(first.answer(request).await, Ok(PeerReply::Admit(reply)) if reply.admitted));

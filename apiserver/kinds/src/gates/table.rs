@@ -27,20 +27,6 @@ pub struct FeatureGate {
     pub(super) behavior: Option<GatedBehavior>,
     /// Whether the next release of Kubernetes enables it by default.
     pub(super) is_in_preview: bool,
-    /// Since when servers know it.
-    pub(super) age: GateAge,
-}
-
-/// Since when servers know the name of a gate. An earlier server ignores the whole list that has the name.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum GateAge {
-    /// All servers know it.
-    #[default]
-    BeforePreview,
-    /// It came with the setting `preview`.
-    WithPreview,
-    /// It came later, as did the names of the gates that cannot be changed.
-    AfterPreview,
 }
 
 /// A field that is dropped without its gate, and gets a default with it.
@@ -85,7 +71,7 @@ pub enum GatedBehavior {
 pub(super) const UNGATED_PREVIEW_FIELDS: &[DefinitionField<'static>] =
     &[("io.k8s.api.core.v1.NodeSystemInfo", "runningInUserNamespace")];
 
-const NEW: FeatureGate = FeatureGate {
+const PLAIN: FeatureGate = FeatureGate {
     name: "",
     resources: &[],
     roles: "",
@@ -96,17 +82,6 @@ const NEW: FeatureGate = FeatureGate {
     zeros: &[],
     behavior: None,
     is_in_preview: true,
-    age: GateAge::WithPreview,
-};
-
-const OLDER: FeatureGate = FeatureGate {
-    age: GateAge::BeforePreview,
-    ..NEW
-};
-
-const LATER: FeatureGate = FeatureGate {
-    age: GateAge::AfterPreview,
-    ..NEW
 };
 
 /// All gates, in the order of their names. The served release has them off by default, or lacks them.
@@ -115,30 +90,30 @@ pub const GATES: &[FeatureGate] = &[
         name: "ClusterTrustBundle",
         resources: &[("certificates.k8s.io", "v1beta1", "clustertrustbundles")],
         roles: include_str!("trust_bundles.txt"),
-        ..NEW
+        ..PLAIN
     },
     FeatureGate {
         name: "ClusterTrustBundleProjection",
         needs: Some("ClusterTrustBundle"),
         pod_fields: &["volumes.*.projected.sources.*.clusterTrustBundle"],
-        ..NEW
+        ..PLAIN
     },
     FeatureGate {
         name: "DRADeviceTaintRules",
         resources: &[("resource.k8s.io", "v1beta2", "devicetaintrules")],
         roles: include_str!("taint_rules.txt"),
-        ..NEW
+        ..PLAIN
     },
     FeatureGate {
         name: "ExcludeAdmissionWebhookVirtualResources",
         behavior: Some(GatedBehavior::HideReviewsFromWebhooks),
-        ..LATER
+        ..PLAIN
     },
     FeatureGate {
         name: "GangScheduling",
         needs: Some("GenericWorkload"),
         is_in_preview: false,
-        ..OLDER
+        ..PLAIN
     },
     FeatureGate {
         name: "GenericWorkload",
@@ -151,7 +126,7 @@ pub const GATES: &[FeatureGate] = &[
         needs: Some("GangScheduling"),
         pod_fields: &["schedulingGroup"],
         is_in_preview: false,
-        ..OLDER
+        ..PLAIN
     },
     FeatureGate {
         name: "HPAGeneration",
@@ -160,22 +135,22 @@ pub const GATES: &[FeatureGate] = &[
             "observedGeneration",
         )],
         behavior: Some(GatedBehavior::CountAutoscalerGenerations),
-        ..LATER
+        ..PLAIN
     },
     FeatureGate {
         name: "HPAScaleToZero",
         zeros: &[("horizontalpodautoscalers.autoscaling", "spec.minReplicas")],
-        ..NEW
+        ..PLAIN
     },
     FeatureGate {
         name: "HugepageAwareEviction",
         behavior: Some(GatedBehavior::SubtractHugePages),
-        ..LATER
+        ..PLAIN
     },
     FeatureGate {
         name: "ManifestBasedAdmissionControlConfig",
         behavior: Some(GatedBehavior::ReadAdmissionManifests),
-        ..LATER
+        ..PLAIN
     },
     FeatureGate {
         name: "MaxUnavailableStatefulSet",
@@ -184,55 +159,55 @@ pub const GATES: &[FeatureGate] = &[
             path: "spec.updateStrategy.rollingUpdate.maxUnavailable",
             default: || Value::from(1_i64),
         }],
-        ..OLDER
+        ..PLAIN
     },
     FeatureGate {
         name: "MemoryQoS",
         behavior: Some(GatedBehavior::ProtectMemory),
-        ..LATER
+        ..PLAIN
     },
     FeatureGate {
         name: "PersistentVolumeClaimUnusedSinceTime",
         behavior: Some(GatedBehavior::ReportUnusedClaims),
-        ..NEW
+        ..PLAIN
     },
     FeatureGate {
         name: "PodCertificateRequest",
         resources: &[("certificates.k8s.io", "v1beta1", "podcertificaterequests")],
         roles: include_str!("pod_certificates.txt"),
         pod_fields: &["volumes.*.projected.sources.*.podCertificate"],
-        ..NEW
+        ..PLAIN
     },
     FeatureGate {
         name: "PodLevelResourcesFixDefaulting",
         behavior: Some(GatedBehavior::DefaultPodResourcesLate),
-        ..LATER
+        ..PLAIN
     },
     FeatureGate {
         name: "PodLevelResourcesFixKubeletQOSClass",
         behavior: Some(GatedBehavior::IgnoreEmptyPodResources),
-        ..LATER
+        ..PLAIN
     },
     FeatureGate {
         name: "PodsAPI",
         behavior: Some(GatedBehavior::ServePodsApi),
-        ..LATER
+        ..PLAIN
     },
     FeatureGate {
         name: "StaleControllerConsistencyHPA",
         behavior: Some(GatedBehavior::AwaitAutoscalerStatus),
-        ..LATER
+        ..PLAIN
     },
     FeatureGate {
         name: "StorageCapacityScoring",
         behavior: Some(GatedBehavior::ScoreStorage),
-        ..NEW
+        ..PLAIN
     },
     FeatureGate {
         name: "StorageVersionMigrator",
         resources: &[("storagemigration.k8s.io", "v1beta1", "storageversionmigrations")],
         roles: include_str!("migrations.txt"),
-        ..OLDER
+        ..PLAIN
     },
     FeatureGate {
         name: "VolumeLimitScaling",
@@ -241,11 +216,11 @@ pub const GATES: &[FeatureGate] = &[
             path: "spec.preventPodSchedulingIfMissing",
             default: || Value::from(false),
         }],
-        ..NEW
+        ..PLAIN
     },
     FeatureGate {
         name: "WatchListCompression",
         behavior: Some(GatedBehavior::CompressWatchLists),
-        ..LATER
+        ..PLAIN
     },
 ];

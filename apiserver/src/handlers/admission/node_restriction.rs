@@ -10,10 +10,12 @@ use crate::resources::storage::objects::StoredObjectView;
 use access::UserInfo;
 use access::node::restriction::{self, NodeRestrictionError, NodeWrite};
 use access::rbac::{AuthorizationDecision, RequestAttributes};
+use api_objects::releases;
+use kinds::{Subresource, tree};
 use schema::Tree;
 
-pub(super) fn admit(review: &PluginRequest<'_>, object: &Tree, old: Option<&Tree>) -> ApiResult<()> {
-    let context = review.context;
+pub(super) fn admit(request: &PluginRequest<'_>, object: &Tree, old: Option<&Tree>) -> ApiResult<()> {
+    let context = request.context;
 
     let Some(node) = access::node::identity(&context.user) else {
         return Ok(());
@@ -22,7 +24,7 @@ pub(super) fn admit(review: &PluginRequest<'_>, object: &Tree, old: Option<&Tree
     let permissions = context.server.permissions();
 
     let objects = RestrictionLookup {
-        objects: review.objects(),
+        objects: request.objects(),
         permissions: &permissions,
     };
 
@@ -35,15 +37,15 @@ pub(super) fn admit(review: &PluginRequest<'_>, object: &Tree, old: Option<&Tree
     };
 
     let write = NodeWrite {
-        operation: match review.operation {
+        operation: match request.operation {
             AdmissionOperation::Create => restriction::RestrictedOperation::Create,
             AdmissionOperation::Update => restriction::RestrictedOperation::Update,
             AdmissionOperation::Delete => restriction::RestrictedOperation::Delete,
             AdmissionOperation::Connect => return Ok(()),
         },
-        group: &review.kind.resource.group,
-        resource: &review.kind.resource.plural,
-        subresource: review.sub.as_str(),
+        group: &request.kind.resource.group,
+        resource: &request.kind.resource.plural,
+        subresource: request.sub.as_str(),
         namespace: &context.info.namespace,
         name,
         object,
@@ -57,8 +59,38 @@ pub(super) fn admit(review: &PluginRequest<'_>, object: &Tree, old: Option<&Tree
         }
     })?;
 
-    super::pod_certificates::restrict_node(review, object, node)?;
-    certificates::restrict_node(review, object, node)
+    refuse_outdated_agent(request, object)?;
+    super::pod_certificates::restrict_node(request, object, node)?;
+    certificates::restrict_node(request, object, node)
+}
+
+/// Keeps an agent of a release before the previous one from registering its node and from reporting its status. The other writes
+/// to a Node pass, because an upgraded agent may make them before it has reported its version.
+fn refuse_outdated_agent(request: &PluginRequest<'_>, object: &Tree) -> ApiResult<()> {
+    let registers =
+        request.is_on("", "nodes", Subresource::None) && request.operation == AdmissionOperation::Create;
+
+    if !registers && !request.is_on("", "nodes", Subresource::Status) {
+        return Ok(());
+    }
+
+    let version = tree::str_at(object, "status.nodeInfo.kubeletVersion");
+
+    if !releases::is_outdated(version) {
+        return Ok(());
+    }
+
+    let why = format!(
+        "its agent runs {version}, and no release before {} can run beside these servers; install their version on \
+         this host",
+        releases::PREVIOUS
+    );
+
+    Err(ApiError::forbidden(
+        &request.kind.group_resource,
+        tree::str_at(object, "metadata.name"),
+        why,
+    ))
 }
 
 /// Gives the rules access to stored objects and current permissions.

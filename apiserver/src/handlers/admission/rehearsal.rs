@@ -8,7 +8,6 @@ use crate::resources::status::{ApiError, ApiResult};
 use access::rbac::RequestAttributes;
 use api_objects::rehearsal::{self, ALLOW, SETTING};
 use kinds::{Subresource, tree};
-use mvcc::Feature;
 use schema::Tree;
 
 /// The resources in which a changed field is immutable. An object that was stored without the change stays as it is.
@@ -119,10 +118,6 @@ fn refusal_of_mark(review: &PluginRequest<'_>, object: &Tree, old: Option<&Tree>
     {
         Some(format!(
             "a change of the setting {SETTING} needs all permissions in the cluster"
-        ))
-    } else if before.is_empty() && server.config.has_real_nodes && !server.store.has(Feature::Datasets) {
-        Some(format!(
-            "servers of the previous version would not apply {SETTING}; first run `kontiki upgrade commit`"
         ))
     } else {
         None

@@ -1,12 +1,9 @@
 //! Refuses settings of the cluster that the servers would ignore, or that would hide objects.
 
 use super::{AdmissionOperation, PluginRequest};
-use crate::resources::settings::{AUTOMATIC, LiveSettings, NAME, OF_ACCESS, TokenSettings, receivers};
+use crate::resources::settings::{AUTOMATIC, LiveSettings, NAME, TokenSettings};
 use crate::resources::status::{ApiError, ApiResult};
-use access::tokens::ECDSA_SETTING;
 use api_objects::settings::{RemovedSetting, unstored_earlier_defaults};
-use api_objects::{images, volume_backups};
-use kinds::gates::GateAge;
 use kinds::{field, tree};
 use mvcc::Feature;
 use schema::Tree;
@@ -14,16 +11,16 @@ use schema::Tree;
 const UNCOMMITTED: &str = "servers of the previous version would not apply this setting; first run `kontiki upgrade commit`, \
     which keeps them out of the cluster";
 
-pub(super) fn validate(review: &PluginRequest<'_>, object: &Tree, old: Option<&Tree>) -> ApiResult<()> {
-    if !review.is_core("configmaps")
-        || review.operation == AdmissionOperation::Delete
-        || review.context.namespace() != "kube-system"
+pub(super) fn validate(request: &PluginRequest<'_>, object: &Tree, old: Option<&Tree>) -> ApiResult<()> {
+    if !request.is_core("configmaps")
+        || request.operation == AdmissionOperation::Delete
+        || request.context.namespace() != "kube-system"
         || tree::str_at(object, "metadata.name") != NAME
     {
         return Ok(());
     }
 
-    let mut settings = LiveSettings::clone(&review.context.server.settings.load());
+    let mut settings = LiveSettings::clone(&request.context.server.settings.load());
     settings.gates = kinds::FeatureGates::default();
     settings.tokens = TokenSettings::default();
 
@@ -42,7 +39,9 @@ pub(super) fn validate(review: &PluginRequest<'_>, object: &Tree, old: Option<&T
         .filter_map(refused)
         .collect();
 
-    if let Some(why) = in_use(review, settings.gates).filter(|_| errors.is_empty()) {
+    if errors.is_empty()
+        && let Some(why) = in_use(request, settings.gates)
+    {
         errors.push(field::forbidden(
             &field::FieldPath::new("data").key("feature-gates"),
             why,
@@ -50,7 +49,7 @@ pub(super) fn validate(review: &PluginRequest<'_>, object: &Tree, old: Option<&T
     }
 
     if errors.is_empty() {
-        errors = conflicts(review, object, old, &settings)?;
+        errors = conflicts(request, object, old, &settings)?;
     }
 
     if errors.is_empty() {
@@ -62,12 +61,12 @@ pub(super) fn validate(review: &PluginRequest<'_>, object: &Tree, old: Option<&T
 
 /// The errors of valid settings that do not fit the cluster.
 fn conflicts(
-    review: &PluginRequest<'_>,
+    request: &PluginRequest<'_>,
     object: &Tree,
     old: Option<&Tree>,
     wanted: &LiveSettings,
 ) -> ApiResult<Vec<field::FieldError>> {
-    let server = &review.context.server;
+    let server = &request.context.server;
     let present = server.settings.load_full();
     let mut errors = Vec::new();
 
@@ -76,70 +75,20 @@ fn conflicts(
     };
 
     let has_peers = server.config.host.as_ref().is_some_and(|host| host.has_peers());
-    let lacks = |feature| has_peers && !server.store.has(feature);
 
-    // The previous version refuses all changes of the settings while a name is there that it does not know, whatever its value.
-    let is_new = |name: &&str| {
-        let value = object["data"].get(*name);
-        value.is_some() && value != old.and_then(|old| old["data"].get(*name))
-    };
-
-    // Also for a single server: after a rollback, it would refuse the tokens of all pods.
-    if !server.store.has(Feature::LaterSettings) && is_new(&ECDSA_SETTING) && wanted.tokens.allows_ecdsa {
-        refuse(ECDSA_SETTING, UNCOMMITTED.to_owned());
-    }
-
-    if lacks(Feature::UniformDefaults) {
+    // Upgrade from 0.5.0: its servers have other defaults.
+    if has_peers && !server.store.has(Feature::UniformDefaults) {
         for name in need_uniform_defaults(object, old) {
             refuse(name, UNCOMMITTED.to_owned());
         }
     }
 
-    for (name, _) in tree::entries_at(object, "data") {
+    for (name, value) in tree::entries_at(object, "data") {
         if let Some(removed) = RemovedSetting::named(name)
-            && is_new(&name)
+            && old.is_none_or(|old| old["data"][name] != value)
         {
-            review.context.warnings.add(removed.explanation());
+            request.context.warnings.add(removed.explanation());
         }
-    }
-
-    if lacks(Feature::Datasets) {
-        let names = [volume_backups::SETTING.0, receivers::NOTIFY, receivers::HEARTBEAT];
-
-        names
-            .into_iter()
-            .filter(is_new)
-            .for_each(|name| refuse(name, UNCOMMITTED.to_owned()));
-    }
-
-    if lacks(Feature::Images) {
-        let given = [images::SHARING.0, images::SIZE.0]
-            .into_iter()
-            .filter(|name| object["data"].get(*name).is_some());
-
-        given.for_each(|name| refuse(name, UNCOMMITTED.to_owned()));
-    }
-
-    if lacks(Feature::Preview) && object["data"].get("preview").is_some() {
-        refuse("preview", UNCOMMITTED.to_owned());
-    }
-
-    let lacks_gates = match wanted.gates.newest_listed() {
-        GateAge::BeforePreview => false,
-        GateAge::WithPreview => lacks(Feature::Preview),
-        GateAge::AfterPreview => lacks(Feature::LaterSettings),
-    };
-
-    if lacks_gates {
-        refuse("feature-gates", UNCOMMITTED.to_owned());
-    }
-
-    if lacks(Feature::AccessSettings) {
-        let given = OF_ACCESS
-            .into_iter()
-            .filter(|name| object["data"].get(*name).is_some());
-
-        given.for_each(|name| refuse(name, UNCOMMITTED.to_owned()));
     }
 
     let added = wanted
@@ -156,7 +105,7 @@ fn conflicts(
     }
 
     if wanted.node_ports != present.node_ports
-        && let Some(why) = balancer_in(review, wanted.node_ports)?
+        && let Some(why) = balancer_in(request, wanted.node_ports)?
     {
         refuse("service-node-port-range", why);
     }
@@ -175,13 +124,13 @@ fn conflicts(
             before.issuer()
         );
 
-        review.context.warnings.add(text);
+        request.context.warnings.add(text);
     }
 
     Ok(errors)
 }
 
-/// The settings that a change leaves to a default which the previous version lacks.
+/// Upgrade from 0.5.0: the settings that a change leaves to a default which that release lacks.
 fn need_uniform_defaults(object: &Tree, old: Option<&Tree>) -> Vec<&'static str> {
     let was_stored = |name: &&str| old.is_some_and(|old| old["data"].get(*name).is_some());
 
@@ -199,13 +148,13 @@ fn need_uniform_defaults(object: &Tree, old: Option<&Tree>) -> Vec<&'static str>
 }
 
 /// Names a load balancer that has a port of this range on the addresses of nodes, and would lose them.
-fn balancer_in(review: &PluginRequest<'_>, (first, last): (u16, u16)) -> ApiResult<Option<String>> {
-    let Some(kind) = review.context.catalog.find("", "v1", "services") else {
+fn balancer_in(request: &PluginRequest<'_>, (first, last): (u16, u16)) -> ApiResult<Option<String>> {
+    let Some(kind) = request.context.catalog.find("", "v1", "services") else {
         return Ok(None);
     };
 
-    for entry in review.view.list("services", None, None) {
-        let service = review.context.server.codec.tree(kind, entry, entry.revision)?;
+    for entry in request.view.list("services", None, None) {
+        let service = request.context.server.codec.tree(kind, entry, entry.revision)?;
 
         let is_on_nodes = tree::list_at(&service, "status.loadBalancer.ingress")
             .iter()
@@ -231,8 +180,8 @@ fn balancer_in(review: &PluginRequest<'_>, (first, last): (u16, u16)) -> ApiResu
 }
 
 /// Why gates cannot be disabled: the objects behind them could no longer be read or deleted.
-fn in_use(review: &PluginRequest<'_>, gates: kinds::FeatureGates) -> Option<String> {
-    let all = review
+fn in_use(request: &PluginRequest<'_>, gates: kinds::FeatureGates) -> Option<String> {
+    let all = request
         .context
         .catalog
         .kinds()
@@ -245,7 +194,7 @@ fn in_use(review: &PluginRequest<'_>, gates: kinds::FeatureGates) -> Option<Stri
     let is_published = |name: &str| name.starts_with("kubernetes.io:kube-apiserver-serving:");
 
     let kind = lost.find(|kind| {
-        review
+        request
             .view
             .list(&kind.stored_as, None, None)
             .any(|entry| !is_published(&entry.object.key.name))

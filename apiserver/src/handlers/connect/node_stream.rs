@@ -41,7 +41,7 @@ pub enum NodeStreamError {
         /// The cause.
         reason: String,
     },
-    /// The agent has not upgraded the connection. An agent of an earlier version does not know the path.
+    /// The agent has not upgraded the connection.
     #[error("the agent of the node {node} has refused the request with status {status}: {text}")]
     Refused {
         /// The name of the node.

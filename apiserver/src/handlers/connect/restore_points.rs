@@ -60,11 +60,10 @@ pub(crate) async fn report(context: &RequestContext) -> ApiResult<Tree> {
     let of_peer = |address| async move {
         let answer = timeout(LISTING_MAX, ask_peer(server, address, target)).await;
 
-        answer.ok().flatten().unwrap_or_else(|| {
-            failed(&format!(
-                "the server {address} does not answer, or has an earlier version"
-            ))
-        })
+        answer
+            .ok()
+            .flatten()
+            .unwrap_or_else(|| failed(&format!("the server {address} does not answer")))
     };
 
     let mut lists = join_all(addresses.into_iter().map(of_peer)).await;

@@ -62,8 +62,7 @@ pub(crate) async fn report(context: &RequestContext) -> ApiResult<Tree> {
             .flatten()
     };
 
-    let why =
-        "cannot ask the scheduler: the leader does not answer, runs no scheduler, or has an earlier version";
+    let why = "cannot ask the scheduler: the leader does not answer, or runs no scheduler";
 
     answer.ok_or_else(|| ApiError::Unavailable(why.into()))
 }

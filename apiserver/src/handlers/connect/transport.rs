@@ -125,7 +125,7 @@ impl AgentConnectors {
         handshake(secured).await
     }
 
-    /// A node whose tunnel is closed may still be reached directly, for example after it went back to an earlier version.
+    /// A node whose tunnel is closed may still be reached directly, for example after it was started with `--tunnel never`.
     async fn connect(
         &self,
         location: &StreamLocation,

@@ -425,7 +425,7 @@ async fn configuration(Extension(context): Extension<RequestContext>) -> ApiResp
         .unwrap_or("kubernetes.default.svc");
 
     let settings = context.server.settings.load_full();
-    let algorithms = settings.tokens.algorithms(&context.server.store);
+    let algorithms = settings.tokens.algorithms();
 
     let document = match settings.tokens.jwks_uri.as_str() {
         "" => keys::configuration(settings.tokens.issuer(), host, algorithms),
@@ -446,12 +446,7 @@ async fn jwks(Extension(context): Extension<RequestContext>) -> PageResult {
 
     context.signing_key().await?;
     let trusted = context.server.config.signer.trusted();
-    let algorithms = context
-        .server
-        .settings
-        .load()
-        .tokens
-        .algorithms(&context.server.store);
+    let algorithms = context.server.settings.load().tokens.algorithms();
 
     Ok(cached(reply::bytes(200, MEDIA, keys::jwks(&trusted, algorithms))))
 }

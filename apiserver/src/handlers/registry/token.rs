@@ -101,7 +101,7 @@ pub(super) async fn create(
     let token = if options.dry_run {
         String::new()
     } else {
-        let algorithm = tokens.algorithm_for(&context.server.store, &grant.claims);
+        let algorithm = tokens.algorithm_for(&grant.claims);
         key.sign_with(algorithm, &grant.claims)
     };
 

@@ -60,15 +60,6 @@ pub const DEFAULTS: [(&str, &str); 29] = [
     volume_backups::SETTING,
 ];
 
-/// The settings that need [`mvcc::Feature::AccessSettings`].
-pub(crate) const OF_ACCESS: [&str; 5] = [
-    "api-audiences",
-    "pod-security",
-    "service-account-issuer",
-    "service-account-jwks-uri",
-    "service-node-port-range",
-];
-
 /// With less, the history could not be divided into generations.
 const HISTORY_BYTES_MIN: u64 = 64 << 20;
 /// A new cluster has half of this.

@@ -1,8 +1,6 @@
 //! The issuers, audiences and algorithms of the tokens of service accounts.
 
 use access::tokens::{DEFAULT_ISSUER, TokenAlgorithm, TokenClaims, legacy};
-use mvcc::Feature;
-use raft_store::Store;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct TokenSettings {
@@ -41,9 +39,8 @@ impl TokenSettings {
     }
 
     /// The algorithms of new tokens, which the discovery documents list.
-    pub(crate) fn algorithms(&self, store: &Store) -> &'static [TokenAlgorithm] {
-        // An import or a restore can bring the setting into a cluster whose other servers do not verify ES256.
-        if self.allows_ecdsa && self.issuer() == DEFAULT_ISSUER && store.has(Feature::LaterSettings) {
+    pub(crate) fn algorithms(&self) -> &'static [TokenAlgorithm] {
+        if self.allows_ecdsa && self.issuer() == DEFAULT_ISSUER {
             &[TokenAlgorithm::Rs256, TokenAlgorithm::Es256]
         } else {
             &[TokenAlgorithm::Rs256]
@@ -51,8 +48,8 @@ impl TokenSettings {
     }
 
     /// The algorithm of a new token.
-    pub(crate) fn algorithm_for(&self, store: &Store, claims: &TokenClaims) -> TokenAlgorithm {
-        if claims.is_internal() && self.algorithms(store).contains(&TokenAlgorithm::Es256) {
+    pub(crate) fn algorithm_for(&self, claims: &TokenClaims) -> TokenAlgorithm {
+        if claims.is_internal() && self.algorithms().contains(&TokenAlgorithm::Es256) {
             TokenAlgorithm::Es256
         } else {
             TokenAlgorithm::Rs256

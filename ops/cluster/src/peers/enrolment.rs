@@ -11,7 +11,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use command::failure::{Failure, FailureCode, FailureContext};
 use http::Method;
 use raft_store::peers::grpc::{PEER_NAME, WITNESS_NAME};
-use raft_store::{Feature, MemberId, Store};
+use raft_store::{MemberId, Store};
 use serde::{Deserialize, Serialize};
 
 use super::join::{self, KnownMember};
@@ -95,8 +95,6 @@ impl WitnessEnrolment {
                 code if code == FailureCode::Permission as u8 => {
                     failure.fix(format!("check --join, or {NEW_TOKEN}"))
                 }
-                code if code == FailureCode::Conflict as u8 => failure
-                    .fix("upgrade all servers, run `kontiki upgrade commit`, and start the witness again"),
                 _ => failure,
             })?;
 
@@ -150,13 +148,6 @@ pub(super) fn claimant(query: &str) -> String {
 
 /// The answer for the public key in the query. The caller sends it only for a valid token.
 pub(super) fn page(dir: &Path, store: &Store, query: &str) -> (u16, String) {
-    if !store.has(Feature::Witnesses) {
-        return (
-            409,
-            "the feature level of the cluster does not allow a witness\n".to_owned(),
-        );
-    }
-
     let Ok(authorities) = PeerAuthorities::read(dir) else {
         return (503, "cannot read the peer CA\n".to_owned());
     };

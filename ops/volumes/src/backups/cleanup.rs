@@ -89,8 +89,7 @@ async fn sweep(
     schedule: &BackupSchedule,
     marked: &mut PruneMarks,
 ) -> Result<(), Failure> {
-    let Some(password) = RepositoryPassword::in_state(&context.state()).filter(|_| context.is_enabled())
-    else {
+    let Some(password) = RepositoryPassword::in_state(&context.state()) else {
         return Ok(());
     };
 

@@ -369,7 +369,7 @@ impl VolumeBackupScheduler<'_> {
         state: &DecryptingView,
         volume: &BuiltInVolume,
     ) -> Option<(VolumeNeed, Vec<BuiltInVolume>)> {
-        let need = self.need(state, volume).filter(|_| self.context.is_enabled())?;
+        let need = self.need(state, volume)?;
         let includes = |other: &BuiltInVolume| coverage::interval_for(state, other, &self.setting).is_some();
 
         let group = match need {

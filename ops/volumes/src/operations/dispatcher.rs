@@ -285,10 +285,9 @@ impl Dispatcher {
             known.decided = Some(Instant::now());
             let dataset_id = &format!("{:016x}", environment.random());
             let unchanged = known.since.elapsed();
-            let is_enabled = environment.is_enabled();
             let filters = environment.filters();
             let host_answers = &|address| self.hosts.answers(address);
-            let inputs = admission::AdmissionInputs { host_answers, now, own, servers: &servers, is_enabled, operations: all, dataset_id, unchanged, filters };
+            let inputs = admission::AdmissionInputs { host_answers, now, own, servers: &servers, operations: all, dataset_id, unchanged, filters };
             let record = admission::next(objects, operation, &inputs)?;
             tracing::info!(id = operation.id, kind = ?record.kind(), phase = ?record.phase, note = record.message, "operation on volumes");
             Some(operation.write(record, now))
@@ -386,7 +385,7 @@ async fn offer(environment: Arc<dyn OperationEnv>, operation: StoredOperation) -
     let mut best = all.into_iter().max_by_key(offers::rank).unwrap_or_default();
 
     for (claim, volume, DatasetPlacement { node, dataset_id, .. }) in in_use {
-        // Without an answer, as from an agent of an earlier version, the data counts as changed. The restore then keeps it.
+        // Without an answer, the data counts as changed. The restore then keeps it.
         let asking = transfer::execute(
             &*environment,
             &node,

@@ -23,7 +23,6 @@ pub(super) trait OperationEnv: Send + Sync {
     fn servers(&self) -> Vec<MemberServer>;
     /// The term in which this server leads.
     fn term(&self) -> Option<u64>;
-    fn is_enabled(&self) -> bool;
     fn is_store_full(&self) -> bool;
     fn now(&self) -> Timestamp;
     fn random(&self) -> u64;

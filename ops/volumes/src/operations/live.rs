@@ -169,10 +169,6 @@ impl OperationEnv for LiveOperationEnv {
         self.context.store.term().map(|term| term.0)
     }
 
-    fn is_enabled(&self) -> bool {
-        self.context.is_enabled()
-    }
-
     fn is_store_full(&self) -> bool {
         self.context.store.refuses_growth().is_some()
     }

@@ -41,7 +41,6 @@ use super::environment::OperationEnv as _;
 use super::foreign_password;
 use super::live::LiveOperationEnv;
 use super::objects::{ConditionalWrite, ObjectLookup};
-use super::plan::admission;
 use crate::context::{SchedulerFilters, VolumeOpsContext};
 
 /// The time between two signs of life. The leader gives up a record that has none for 20 seconds.
@@ -137,11 +136,6 @@ impl RunningRestore {
     /// Refuses what would leave the objects without their data, and writes the record of the objects.
     async fn begin(&self) -> Result<(), Failure> {
         let now = self.live.context.current().await?;
-
-        if !self.live.is_enabled() {
-            return Err(admission::disabled());
-        }
-
         let writes = of_objects::begin(&now, &self.request)?;
 
         if !writes.is_empty() && !self.live.commit(writes, None).await? {

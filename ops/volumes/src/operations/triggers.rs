@@ -185,7 +185,6 @@ impl OperationTriggers<'_> {
         operations: &mut Option<Vec<StoredOperation>>,
     ) -> Vec<Vec<ConditionalWrite>> {
         let objects = self.live.objects();
-        let is_enabled = self.live.is_enabled();
 
         let Some(watched) = self.watched.get_mut(key) else {
             return Vec::new();
@@ -208,15 +207,15 @@ impl OperationTriggers<'_> {
 
         let (reasons, steps) = if &*key.resource == CLAIMS {
             let claim = objects.get(CLAIMS, &key.namespace, &key.name).unwrap_or_default();
-            let step = automatic::clone(&*objects, &claim, operations, is_enabled);
+            let step = automatic::clone(&*objects, &claim, operations);
 
             (
                 ["Cloning", "CloningFailed"],
                 vec![(key.namespace.to_string(), key.name.to_string(), step)],
             )
         } else {
-            let steps = is_enabled.then(|| automatic::recover(&*objects, &key.name, operations));
-            (["Recovering", "RecoveryFailed"], steps.unwrap_or_default())
+            let steps = automatic::recover(&*objects, &key.name, operations);
+            (["Recovering", "RecoveryFailed"], steps)
         };
 
         let mut transactions = Vec::new();

@@ -97,7 +97,7 @@ fn checked(chunk: wire::SnapshotChunk) -> Result<Bytes, Status> {
         return Err(Status::invalid_argument("a chunk of the snapshot is too large"));
     }
 
-    if chunk.crc.is_some_and(|crc| crc != crc32fast::hash(&piece)) {
+    if chunk.crc != Some(crc32fast::hash(&piece)) {
         return Err(Status::invalid_argument(
             "a chunk of the snapshot has a wrong checksum",
         ));
@@ -130,12 +130,7 @@ mod tests {
     #[test]
     fn a_damaged_chunk_is_refused_on_arrival() {
         assert!(checked(chunk(b"piece", Some(crc32fast::hash(b"piece")))).is_ok());
-
-        assert!(
-            checked(chunk(b"piece", None)).is_ok(),
-            "older members send no checksum"
-        );
-
+        assert!(checked(chunk(b"piece", None)).is_err());
         assert!(checked(chunk(b"peace", Some(crc32fast::hash(b"piece")))).is_err());
         let large = Bytes::from(vec![0; CHUNK_BYTES + 1]);
 

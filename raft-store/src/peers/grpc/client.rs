@@ -114,7 +114,7 @@ impl PeerTransport for GrpcTransport {
 
             reply.map_err(|status| {
                 // The next request opens a new connection. If that fails, the request has certainly not arrived.
-                if !(is_aside && (is_refusal(&status) || status.code() == tonic::Code::Unimplemented)) {
+                if !(is_aside && is_refusal(&status)) {
                     lock(&connections).remove(&key);
                 }
 
@@ -239,10 +239,9 @@ async fn send(mut client: PeerClient<Channel>, request: PeerRequest) -> Result<P
         PeerRequest::History(request) => {
             PeerReply::History(client.fetch_history(request).await?.into_inner())
         }
-        PeerRequest::Summary(request) => PeerReply::Summary(match client.fetch_summary(request).await {
-            Err(status) if status.code() == tonic::Code::Unimplemented => Default::default(),
-            reply => reply?.into_inner(),
-        }),
+        PeerRequest::Summary(request) => {
+            PeerReply::Summary(client.fetch_summary(request).await?.into_inner())
+        }
         PeerRequest::Fetch(request, destination) => {
             let mut chunks = client.fetch_snapshot(request).await?.into_inner();
 

@@ -1,8 +1,7 @@
 //! Streams that carry one append after the other. A call of its own for each append costs several times the CPU time, for its
-//! headers, trailers and tasks. A member that does not have this method gets such calls.
+//! headers, trailers and tasks.
 
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use proto::peer::peer_client::PeerClient;
@@ -10,7 +9,7 @@ use proto::peer::{AppendReply, AppendRequest};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
-use tonic::{Code, Status, Streaming};
+use tonic::{Status, Streaming};
 
 /// Maximum number of open streams that are not in use: one for entries and one for heartbeats.
 const IDLE_MAX: usize = 2;
@@ -22,7 +21,6 @@ const STREAMED_BYTES_MAX: usize = 1 << 20;
 #[derive(Default)]
 pub(super) struct AppendStreams {
     idle: Mutex<Vec<(mpsc::Sender<AppendRequest>, Streaming<AppendReply>)>>,
-    is_unsupported: AtomicBool,
 }
 
 impl AppendStreams {
@@ -34,8 +32,8 @@ impl AppendStreams {
     ) -> Result<AppendReply, Status> {
         let is_large = request.entries.iter().map(Bytes::len).sum::<usize>() > STREAMED_BYTES_MAX;
 
-        if is_large || self.is_unsupported.load(Ordering::Relaxed) {
-            return alone(client(), request).await;
+        if is_large {
+            return Ok(Box::pin(client().append(request)).await?.into_inner());
         }
 
         let idle = self.idle.lock().expect("no panic while the lock is held").pop();
@@ -48,15 +46,9 @@ impl AppendStreams {
             }
             None => {
                 let (requests, receiver) = mpsc::channel(1);
-                let _ = requests.try_send(request.clone());
-
-                match Box::pin(client().append_stream(ReceiverStream::new(receiver))).await {
-                    Err(status) if status.code() == Code::Unimplemented => {
-                        self.is_unsupported.store(true, Ordering::Relaxed);
-                        return alone(client(), request).await;
-                    }
-                    opened => (requests, opened?.into_inner()),
-                }
+                let _ = requests.try_send(request);
+                let opened = Box::pin(client().append_stream(ReceiverStream::new(receiver))).await?;
+                (requests, opened.into_inner())
             }
         };
 
@@ -73,8 +65,4 @@ impl AppendStreams {
 
         Ok(reply)
     }
-}
-
-async fn alone(mut client: PeerClient<Channel>, request: AppendRequest) -> Result<AppendReply, Status> {
-    Ok(Box::pin(client.append(request)).await?.into_inner())
 }

@@ -114,10 +114,6 @@ impl OperationEnv for ModelServer {
         (term as usize % SERVERS == self.index).then_some(term)
     }
 
-    fn is_enabled(&self) -> bool {
-        true
-    }
-
     fn is_store_full(&self) -> bool {
         false
     }

@@ -45,7 +45,6 @@ pub(crate) struct AdmissionInputs<'a> {
     /// The id of the leader, and all servers.
     pub(crate) own: &'a str,
     pub(crate) servers: &'a [MemberServer],
-    pub(crate) is_enabled: bool,
     pub(crate) operations: &'a [StoredOperation],
     /// The id for each new dataset.
     pub(crate) dataset_id: &'a str,
@@ -160,23 +159,12 @@ pub(crate) fn original(objects: &dyn ObjectLookup, claim: &Value) -> Result<Valu
     Ok(volume)
 }
 
-/// The refusal below the feature level that introduces datasets.
-pub(crate) fn disabled() -> Failure {
-    Failure::new(FailureCode::Skew, "the cluster cannot copy volumes yet")
-        .why("that needs feature level 4")
-        .fix("upgrade all servers, and run `kontiki upgrade commit`")
-}
-
 fn conflict(what: String) -> Failure {
     Failure::new(FailureCode::Conflict, what)
 }
 
 impl OperationAdmission<'_> {
     fn decide(&mut self) -> Result<(), NotAdmitted> {
-        if !self.inputs.is_enabled {
-            return Err(disabled().into());
-        }
-
         if !self.record.pods.is_empty() {
             return Err(NotAdmitted::Wait(
                 "waiting until the pods of the last attempt are back".to_owned(),

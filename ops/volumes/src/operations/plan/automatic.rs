@@ -48,7 +48,6 @@ pub(crate) fn clone(
     objects: &dyn ObjectLookup,
     claim: &Value,
     operations: &[StoredOperation],
-    is_enabled: bool,
 ) -> ClaimAction {
     let namespace = objects::namespace(claim);
     let id = format!("clone-{}", objects::uid(claim));
@@ -75,10 +74,6 @@ pub(crate) fn clone(
             "{}; create it again with the size of its source",
             failure.summary()
         ));
-    }
-
-    if !is_enabled {
-        return ClaimAction::Warn(admission::disabled().summary());
     }
 
     let clones = || {

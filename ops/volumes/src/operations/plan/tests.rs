@@ -9,6 +9,7 @@ use api_objects::datasets::{Dataset, LOCK, RECOVER, SPACE};
 use api_objects::provisioning::{RECOVERS, SELECTED_NODE};
 use api_objects::tree::set;
 use api_objects::volume_backups::STATUS;
+use command::failure::{Failure, FailureCode};
 use jiff::{SignedDuration, Timestamp};
 use json_tree::{Value, json};
 use volume_data::volume_commands::CommandProgress;
@@ -119,7 +120,6 @@ fn admit(
         now,
         own,
         servers,
-        is_enabled: true,
         operations,
         dataset_id: "c",
         unchanged,
@@ -497,7 +497,8 @@ fn a_repeated_restore_takes_no_later_backup() {
     )
     .unwrap();
 
-    let abort = attempt::AbortReason::Retry(admission::disabled());
+    let abort =
+        attempt::AbortReason::Retry(Failure::new(FailureCode::Unavailable, "the node does not answer"));
 
     let write = attempt::roll_back(&objects, &begun, abort, Timestamp::MAX)
         .pop()
@@ -754,7 +755,7 @@ fn a_tenant_clones_only_its_own_claims_and_one_at_a_time() {
         )
         .unwrap();
 
-        let step = automatic::clone(&objects, &objects.get(CLAIMS, SHOP, "new").unwrap(), others, true);
+        let step = automatic::clone(&objects, &objects.get(CLAIMS, SHOP, "new").unwrap(), others);
 
         let source = if admitted.phase == OperationPhase::Copying {
             admitted.claims[0].source.as_str()
