@@ -194,10 +194,6 @@ impl ServerHandle {
     /// # Errors
     /// The data directory, the keys or the sockets cannot be used, or no cluster admits this server.
     pub async fn start(config: ServerConfig) -> Result<Self, Failure> {
-        if config.node.is_some() {
-            netproxy::end_lockout().await;
-        }
-
         match config.extras.dev {
             Some(options) => Box::pin(dev::start(config, options)).await,
             None => Self::compose(config).await,

@@ -53,7 +53,6 @@ mod inputs;
 pub mod kernel;
 pub mod listen;
 mod local_host;
-mod lockout;
 mod metrics;
 mod mode;
 pub mod model;
@@ -71,7 +70,6 @@ mod vip;
 mod watches;
 
 pub use foreign::ForeignPods;
-pub use lockout::end_lockout;
 pub use metrics::ProxyMetrics;
 pub use mode::ProxyMode;
 pub use run::{ServiceProxyOptions, run, usable};

@@ -45,8 +45,6 @@ impl AgentHandle {
     /// # Errors
     /// The cluster refuses this node, or the data directory cannot be used.
     pub async fn start(config: AgentConfig) -> Result<Self, Failure> {
-        netproxy::end_lockout().await;
-
         let node = config.node;
 
         let worker = JoinedWorker::open(

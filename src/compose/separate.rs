@@ -187,7 +187,6 @@ pub async fn agent(
 /// The host does not fit the settings, or the proxy failed.
 pub async fn proxy(api: KubeconfigClient, wanted: ProxyConfig) -> Result<(), Failure> {
     node::check_mode(wanted.mode)?;
-    netproxy::end_lockout().await;
 
     let cluster = &wanted.cluster;
     let addresses = network::addresses(wanted.address, wanted.ipv6, cluster)?;

@@ -627,15 +627,8 @@ VM = Stage(
         ),
         Part(
             'vm-k3s',
-            shows='the import of k3s with Traefik in IPVS mode; with 0.4.0 in OLD, the end of its lock-out',
-            steps=[
-                install('traefik'),
-                Needs(
-                    EMULATOR,
-                    vm_story('k3s', KONTIKI_VM_DEBIAN='13', OLD=''),
-                    Needs(variable('OLD'), vm_story('k3s', KONTIKI_VM_DEBIAN='13')),
-                ),
-            ],
+            shows='the import of k3s with Traefik in IPVS mode',
+            steps=[install('traefik'), Needs(EMULATOR, vm_story('k3s', KONTIKI_VM_DEBIAN='13'))],
         ),
         Part(
             'vm-upgrade',

@@ -1,6 +1,6 @@
-//! Another program removes what the IPVS proxier has put into the kernel, or an earlier version has left too much there.
+//! Another program removes what the IPVS proxier has put into the kernel.
 
-use netproxy::compile::ipvs::{IpvsCommand, SetElement, VirtualServerKey};
+use netproxy::compile::ipvs::{IpvsCommand, VirtualServerKey};
 use netproxy::kernel::Ipvs;
 use netproxy::model::{IpFamily, Protocol};
 
@@ -83,57 +83,5 @@ fn ipvs_objects_that_are_removed_come_back() {
             ["c node"; 2],
             "after a reset without the device"
         );
-    });
-}
-
-/// Version 0.4.0 assigned the address in the status of any load balancer to the dummy device, also that of the host.
-#[test]
-fn ipvs_objects_that_lock_a_host_out_go_without_the_api() {
-    let Some(net) = Net::new("lock", &["ip", "nft", "conntrack"]) else {
-        return;
-    };
-
-    net.inside("node", || {
-        let mut proxied = match proxiers::ipvs() {
-            Ok(proxier) => ProxierFixture::new(&net, proxier),
-            Err(error) => return net::skip(&format!("the kernel does not support IPVS: {error}")),
-        };
-
-        let assert_answer = |to, wanted| {
-            for family in FAMILIES {
-                assert_eq!(
-                    request(&net, Flow::Tcp, "client", net.destination(to, family), wanted),
-                    wanted,
-                    "{to}"
-                );
-            }
-        };
-
-        // The objects of this version stay.
-        proxied.set("ab announced");
-        proxiers::runtime().block_on(netproxy::end_lockout());
-        assert_answer("balancer", "ab node");
-
-        for (family, ip) in [(IpFamily::V4, "ip"), (IpFamily::V6, "ip6")] {
-            let own = net.address("node", family);
-
-            let commands = [
-                IpvsCommand::AddElement(SetElement::Service(own)),
-                IpvsCommand::AddAddress(own),
-            ];
-
-            Ipvs::open().unwrap().execute(&commands).unwrap();
-
-            net.on_node(
-                "nft",
-                &format!("flush chain {ip} kontiki services; delete set {ip} kontiki external-ips"),
-            );
-        }
-
-        assert_answer("node", "refused");
-
-        proxiers::runtime().block_on(netproxy::end_lockout());
-        assert_answer("node", "n kept");
-        assert_answer("cluster", "ab node");
     });
 }
