@@ -250,7 +250,7 @@ pub(crate) async fn write_status(
     let mut answer = client.update(resource, path, &wanted).await;
 
     if answer.as_ref().is_err_and(failure::is_conflict) {
-        let mut live: Value = client.get(resource, path.0, path.1).await?;
+        let mut live: Value = client.get(resource, text("namespace"), text("name")).await?;
 
         if live["metadata"]["uid"] == wanted["metadata"]["uid"] {
             live["status"] = wanted["status"].clone();
