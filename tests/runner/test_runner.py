@@ -1,4 +1,4 @@
-"""The runner assigns every test to one stage, knows the names of earlier releases, and chooses stages by change."""
+"""The runner assigns every test to one stage, and chooses stages by change."""
 
 import re
 import unittest
@@ -11,14 +11,6 @@ from stages import OWNERS, STAGES
 from words import PARTS, UsageError, plan_of
 
 FIRST = [stage.name for stage in STAGES if stage.tier is Tier.FIRST]
-# Each stage and each other name that `./x test` accepted in 0.3.0.
-RELEASED = """lint unit simulator recorded kubectl manual command-line clients nodes outages operations health returning
-    starts short-overload vm-kernel vm-hosts short-control-plane short-chaos more-seeds control-plane long-chaos witness
-    witness-chaos planted-bugs status-chaos troubles images streams histories instructions short-paths volume-seeds
-    volume-chaos database rehearsal no-registry damaged-files mutations growth overload ha acme tables settled-states
-    random-scenarios install runtime hosts long-vm arm64 import real-imports page upgrade soak projects component-swap
-    conformance e2e-nodes-apps e2e-network e2e-other fields stories crashes kill vm chaos sim diff node seeds plane
-    storm planted lost mutate settle random machine swap beyond network rest"""
 
 
 def crate(name: str, folder: str, uses: str = '', tests_use: str = '') -> Crate:
@@ -67,20 +59,13 @@ class Stages(unittest.TestCase):
         for part in parts:
             self.assertTrue(part.steps, part.name)
 
-    def test_each_released_name_runs_something(self):
-        for name in RELEASED.split():
-            self.assertTrue(planned(name), name)
-
     def test_words_choose_stages_forms_and_tests(self):
         self.assertEqual(planned(''), FIRST)
         self.assertEqual(planned('') + planned('system'), [stage.name for stage in STAGES])
         self.assertEqual(planned('full simulator'), ['simulator', 'the part more-seeds', 'the part control-plane'])
         self.assertEqual(len(planned('full')), sum(1 + len(stage.long) for stage in STAGES))
         self.assertEqual(planned('servers joining::'), ['some tests of servers'])
-        self.assertEqual(
-            planned('starts storm'),
-            ['some tests of servers', 'some tests of outages', 'the part long-chaos'],
-        )
+        self.assertEqual(planned('servers long-chaos'), ['servers', 'the part long-chaos'])
 
         for wrong in ['nodez', 'full joining::', 'a_b)|all(']:
             self.assertRaises(UsageError, plan_of, wrong.split())

@@ -3,9 +3,8 @@
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
-from former import SELECTIONS, SYNONYMS
 from model import Choice, Part, Stage, Tier, any_of
-from stages import BY_NAME, OWNERS, STAGES
+from stages import BY_NAME, STAGES
 
 PARTS = {part.name: (stage, part) for stage in STAGES for part in stage.parts()}
 
@@ -39,10 +38,8 @@ def plan_of(words: Sequence[str]) -> Plan:
         if name in BY_NAME:
             plan.short.append(Choice(BY_NAME[name]))
             plan.parts += [PARTS[part.name] for part in BY_NAME[name].long if is_full]
-        elif name in PARTS:
-            plan.parts.append(PARTS[name])
         else:
-            plan.short += selection(name)
+            plan.parts.append(PARTS[name])
     if tests:
         named = any_of(f'test({test})' for test in tests)
         plan.short = [Choice(one.stage, f'{one.only or "all()"} & {named}', False) for one in plan.short]
@@ -59,17 +56,8 @@ def resolved(words: Sequence[str]) -> list[str]:
     for word in words:
         if word == 'system':
             names += [stage.name for stage in STAGES if stage.tier is Tier.SYSTEM]
-        elif word in SYNONYMS:
-            names += resolved(SYNONYMS[word].split())
-        elif word in BY_NAME or word in PARTS or word in SELECTIONS:
+        elif word in BY_NAME or word in PARTS:
             names.append(word)
         else:
             raise UsageError(f'unknown stage: {word}')
     return names
-
-
-def selection(name: str) -> list[Choice]:
-    wanted = SELECTIONS[name]
-    owners = {owner for pattern in wanted for owner in OWNERS.within(pattern)}
-    only = any_of(pattern.filterset() for pattern in wanted)
-    return [Choice(stage, only, False) for stage in STAGES if stage.name in owners]
