@@ -162,7 +162,7 @@ impl PreparedServer {
         }
 
         let api = ApiServer::new(api_config, store.clone());
-        super::proxy::apply(&api, config.data_dir.as_deref(), &cluster);
+        super::proxy::apply(&api, &cluster);
 
         Ok(Self {
             keys: keys.filter(|_| peers.is_some()).map(|keys| (keys, requests)),
@@ -238,12 +238,6 @@ async fn establish(
     let fix = "choose another one with --advertise-address; for IPv6 also pass --bind ::";
     super::network::check_family(config.advertise.ip(), &cluster, fix)?;
     inventory.as_ref().map_or(Ok(()), CheckedDataDir::mark_if_new)?;
-
-    config
-        .data_dir
-        .as_deref()
-        .into_iter()
-        .for_each(super::proxy::note_if_new);
 
     Ok((cluster, inventory))
 }

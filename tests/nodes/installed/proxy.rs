@@ -63,8 +63,8 @@ impl Outside {
     }
 }
 
-/// Runs a server until it asks for the keys of its token issuer. Returns who was asked, and the log.
-fn serve(dir: &Path, variables: &[(&str, &str)]) -> Result<(&'static str, String)> {
+/// Runs a server until it asks for the keys of its token issuer. Returns who was asked.
+fn serve(dir: &Path, variables: &[(&str, &str)]) -> Result<&'static str> {
     let outside = Outside::start()?;
     let issuer = json!({"url": format!("https://0.0.0.0:{}", outside.destination), "audiences": ["a"]});
     let jwt = json!({"issuer": issuer, "claimMappings": {"username": {"claim": "sub", "prefix": "a:"}}});
@@ -85,40 +85,14 @@ fn serve(dir: &Path, variables: &[(&str, &str)]) -> Result<(&'static str, String
     let log = server.process()?.log();
     ensure!(!log.contains("hidden"), "the log has the password: {log}");
 
-    Ok((asked.context(log.clone())?, log))
+    asked.context(log)
 }
 
 #[test]
-fn an_upgraded_server_uses_the_proxy_only_with_consent() -> Result<()> {
+fn a_server_uses_the_proxy_unless_the_host_is_an_exception() -> Result<()> {
     let folder = tempfile::tempdir()?;
-    let dir = folder.path();
-    assert_eq!(serve(dir, &[])?.0, "proxy");
-
-    // Earlier versions have not written this file.
-    std::fs::remove_file(dir.join("data/server/follows-proxy"))?;
-    let (asked, log) = serve(dir, &[])?;
-
-    assert!(
-        asked == "destination" && log.contains("KONTIKI_USE_PROXY=true"),
-        "{asked}: {log}"
-    );
-
-    assert_eq!(
-        serve(dir, &[("KONTIKI_USE_PROXY", "true"), ("no_proxy", "0.0.0.0/8")])?.0,
-        "destination"
-    );
-
-    assert_eq!(serve(dir, &[])?.0, "proxy");
-
-    // Versions that ignored SOCKS have left the file empty.
-    std::fs::write(dir.join("data/server/follows-proxy"), "")?;
-    let (asked, log) = serve(dir, &[("HTTPS_PROXY", "socks5://127.0.0.1:0")])?;
-
-    assert!(
-        asked == "destination" && log.contains("KONTIKI_USE_PROXY=true"),
-        "{asked}: {log}"
-    );
-
+    assert_eq!(serve(folder.path(), &[])?, "proxy");
+    assert_eq!(serve(folder.path(), &[("no_proxy", "0.0.0.0/8")])?, "destination");
     Ok(())
 }
 

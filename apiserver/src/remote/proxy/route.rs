@@ -142,11 +142,6 @@ impl std::fmt::Display for EgressProxy {
 }
 
 impl EgressProxy {
-    /// Whether it speaks SOCKS5.
-    pub fn is_socks(&self) -> bool {
-        matches!(self.protocol, EgressProtocol::Socks)
-    }
-
     async fn tunnel_or_direct(
         &self,
         host: &str,
