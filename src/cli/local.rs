@@ -74,12 +74,6 @@ pub(super) enum LocalVerb {
         #[command(subcommand)]
         verb: LocalPortVerb,
     },
-    /// Aliases of `kubeconfig` and `list` with the names that kind uses.
-    #[command(hide = true)]
-    Get {
-        #[command(subcommand)]
-        verb: LocalGetVerb,
-    },
     /// The process that runs one host of a cluster; started by `create`.
     #[command(hide = true)]
     Host(host::HostProcessArgs),
@@ -96,7 +90,7 @@ pub(super) enum LocalNodeVerb {
         #[arg(long, value_enum, default_value_t = kontiki_local::NewRole::Agent)]
         role: kontiki_local::NewRole,
         /// The cluster's name.
-        #[arg(long, alias = "local", default_value = DEFAULT_NAME)]
+        #[arg(long, visible_alias = "local", default_value = DEFAULT_NAME)]
         name: String,
         /// Seconds to wait until the node is Ready.
         #[arg(long, default_value_t = 60)]
@@ -123,13 +117,13 @@ pub(super) enum LocalImageVerb {
         #[arg(required = true, value_name = "IMAGE")]
         images: Vec<String>,
         /// The cluster's name.
-        #[arg(long, alias = "local", default_value = DEFAULT_NAME)]
+        #[arg(long, visible_alias = "local", default_value = DEFAULT_NAME)]
         name: String,
     },
     /// List the images that the hosts of a cluster have.
     List {
         /// The cluster's name.
-        #[arg(long, alias = "local", default_value = DEFAULT_NAME)]
+        #[arg(long, visible_alias = "local", default_value = DEFAULT_NAME)]
         name: String,
         /// Output format.
         #[arg(short, long, value_enum, default_value_t = OutputFormat::Table)]
@@ -145,7 +139,7 @@ pub(super) enum LocalPortVerb {
         #[arg(required = true, value_name = "HOST_PORT:[NAMESPACE/]SERVICE[:PORT]")]
         ports: Vec<PublishedPort>,
         /// The cluster's name.
-        #[arg(long, alias = "local", default_value = DEFAULT_NAME)]
+        #[arg(long, visible_alias = "local", default_value = DEFAULT_NAME)]
         name: String,
     },
     /// Close published ports.
@@ -154,15 +148,9 @@ pub(super) enum LocalPortVerb {
         #[arg(required = true, value_name = "HOST_PORT")]
         ports: Vec<u16>,
         /// The cluster's name.
-        #[arg(long, alias = "local", default_value = DEFAULT_NAME)]
+        #[arg(long, visible_alias = "local", default_value = DEFAULT_NAME)]
         name: String,
     },
-}
-
-#[derive(Debug, Subcommand)]
-pub(super) enum LocalGetVerb {
-    Kubeconfig(ClusterNameArgs),
-    Clusters,
 }
 
 #[derive(Debug, Args)]
@@ -180,16 +168,10 @@ impl LocalVerb {
             Self::Stop(name) => kontiki_local::stop(&name.name, progress),
             Self::Delete(name) => kontiki_local::delete(&name.name, progress),
             Self::List { output } => kontiki_local::list(output.is_json()),
-            Self::Get {
-                verb: LocalGetVerb::Clusters,
-            } => kontiki_local::list(false),
             Self::Kubeconfig { cluster, merge: true } => merge::run(&cluster.name),
             Self::Kubeconfig {
                 cluster,
                 merge: false,
-            }
-            | Self::Get {
-                verb: LocalGetVerb::Kubeconfig(cluster),
             } => kontiki_local::kubeconfig(&cluster.name),
             Self::Exec(exec) => exec.run(),
             Self::Logs(logs) => logs.run(),

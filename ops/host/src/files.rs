@@ -21,9 +21,6 @@ const PROGRAM_MODE: u32 = 0o755;
 pub(crate) fn replace(path: &Path, mode: u32, text: &str) -> io::Result<()> {
     fs::create_dir_all(durable::directory_of(path))?;
 
-    // Earlier versions used this name for all files, and one that a crash has left may contain a token.
-    let _ = fs::remove_file(staging_path(path));
-
     durable::write_with(path, mode, |file| {
         file.write_all(text.as_bytes())?;
         file.set_permissions(Permissions::from_mode(mode))

@@ -28,7 +28,7 @@ use nix::unistd::Pid;
 use tokio::net::TcpStream;
 use tokio_util::sync::CancellationToken;
 
-use crate::clusters::{STOP_MAX, existing, hosts, running, running_process};
+use crate::clusters::{STOP_MAX, existing, hosts, running_process};
 use crate::host::{API_PORT, HostProgress, done, report};
 use crate::layout::{ClusterLayout, LocalRole};
 use crate::settings::LocalSettings;
@@ -60,10 +60,7 @@ pub struct BalancerArgs {
 /// # Errors
 /// A port is in use.
 pub fn ensure(cluster: &ClusterLayout) -> Result<(), Failure> {
-    // A server of an older version owns the ports itself until it is started again.
-    let is_older = running(&cluster.server()).is_some() && cluster.server().dir().join("ports.sock").exists();
-
-    if is_older || process(cluster).is_some() {
+    if process(cluster).is_some() {
         return Ok(());
     }
 

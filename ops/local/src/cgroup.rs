@@ -98,11 +98,6 @@ pub fn signal(cgroup: &str, signal: Signal) -> usize {
     processes.len()
 }
 
-/// Whether a cluster or a host has a process.
-pub fn has_processes(cgroup: &str) -> bool {
-    !processes_below(&tracking().join(cgroup)).is_empty()
-}
-
 fn processes_below(cgroup: &Path) -> Vec<i32> {
     let mut processes: Vec<i32> = std::fs::read_to_string(cgroup.join("cgroup.procs"))
         .map(|text| text.lines().filter_map(|line| line.parse().ok()).collect())

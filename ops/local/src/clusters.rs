@@ -119,11 +119,6 @@ pub(crate) fn stop_processes(hosts: &[HostLayout], patience: Duration) {
 /// Returns the id of the host's kontiki process if it is running.
 pub(crate) fn running(host: &HostLayout) -> Option<i32> {
     running_process(&host.pid_file(), &["host", &host.cluster().name, &host.name])
-        // The process of an only server may be of an older version, which did not name the host.
-        .or_else(|| {
-            let pid = running_process(&host.pid_file(), &["host", &host.cluster().name])?;
-            (!arguments_of(pid)?.contains(&"--host".to_owned())).then_some(pid)
-        })
 }
 
 /// Returns the id in a pid file if its process runs with these words on its command line. The file alone does not show that,

@@ -23,14 +23,9 @@ const SCRIPT: &str = include_str!("init.sh");
 /// Where the script mounts the new /proc. In a user namespace, the kernel permits that only while another one is visible.
 const NEW_PROC: &str = "/run/.proc";
 
-/// The PID namespace of a host.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum PidNamespace {
-    /// Its own, whose process 1 has this id on the machine.
-    Own(i32),
-    /// That of the machine: an older version started its containers, and a process cannot move to another namespace.
-    Machine,
-}
+/// The PID namespace of a host, whose process 1 has this id on the machine.
+#[derive(Debug, Clone, Copy)]
+pub struct PidNamespace(i32);
 
 impl PidNamespace {
     /// Starts process 1 of a host unless it runs. The namespaces of the host's network and mounts have to exist.
@@ -39,40 +34,27 @@ impl PidNamespace {
     /// The kernel refuses a namespace or a mount.
     pub fn ensure(host: &HostLayout) -> Result<Self, Failure> {
         if let Some(pid) = running(host) {
-            return Ok(Self::Own(pid));
-        }
-
-        let is_from_older_version = !host.init_pid_file().exists() && cgroup::has_processes(&host.cgroup());
-        if is_from_older_version || !host.has_own_root() {
-            return Ok(Self::Machine);
+            return Ok(Self(pid));
         }
 
         // What is left belongs to a namespace that is ending, or to a start that was interrupted.
         cgroup::kill_all(&host.cgroup())?;
 
-        // With the empty file, the processes of an interrupted start do not look like those of an older version.
-        let what = "cannot write the pid file of process 1";
-        File::create(host.init_pid_file()).step(what)?;
-
         let pid = start(host)?;
-        std::fs::write(host.init_pid_file(), pid.to_string()).step(what)?;
+        std::fs::write(host.init_pid_file(), pid.to_string())
+            .step("cannot write the pid file of process 1")?;
 
-        Ok(Self::Own(pid))
+        Ok(Self(pid))
     }
 
     /// Starts a process in the host's namespaces of processes, names and IPC. It has to enter the others itself.
     ///
     /// # Errors
     /// Process 1 has ended, or the program cannot be started.
-    pub fn spawn(self, host: &HostLayout, command: &mut Command) -> Result<Child, Failure> {
+    pub fn spawn(self, command: &mut Command) -> Result<Child, Failure> {
         on_own_thread(|| {
-            match self {
-                Self::Own(pid) => {
-                    for kind in ["ns/pid", "ns/uts", "ns/ipc"] {
-                        enter(&processes::file(pid, kind))?;
-                    }
-                }
-                Self::Machine => set_hostname(host)?,
+            for kind in ["ns/pid", "ns/uts", "ns/ipc"] {
+                enter(&processes::file(self.0, kind))?;
             }
 
             command.spawn().step("cannot start the host's process")

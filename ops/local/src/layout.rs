@@ -180,12 +180,6 @@ impl HostLayout {
         format!("{}/{}", self.cluster.cgroup(), self.name)
     }
 
-    /// Whether the host has its own root directory. Hosts of older versions have that of the machine until the machine
-    /// restarts.
-    pub fn has_own_root(&self) -> bool {
-        self.dir().join("root").exists()
-    }
-
     /// The socket of this host's container runtime.
     pub fn runtime_socket(&self) -> PathBuf {
         self.dir().join("containerd.sock")
@@ -206,7 +200,7 @@ impl HostLayout {
         self.dir().join("kontiki.pid")
     }
 
-    /// The file that contains the id which the host's process 1 has on the machine. Hosts of older versions lack it.
+    /// The file that contains the id which the host's process 1 has on the machine.
     pub(crate) fn init_pid_file(&self) -> PathBuf {
         self.dir().join("init.pid")
     }

@@ -21,7 +21,7 @@ pub struct LogsArgs {
     #[arg(default_value = "server-0")]
     host: String,
     /// The cluster's name.
-    #[arg(long, alias = "local", default_value = DEFAULT_NAME)]
+    #[arg(long, visible_alias = "local", default_value = DEFAULT_NAME)]
     name: String,
     /// Continue to print new lines until Ctrl-C.
     #[arg(short, long)]

@@ -30,7 +30,7 @@ pub struct HostArgs {
     /// The host, for example server-1.
     host: String,
     /// The cluster's name.
-    #[arg(long, alias = "local", default_value = DEFAULT_NAME)]
+    #[arg(long, visible_alias = "local", default_value = DEFAULT_NAME)]
     name: String,
 }
 
@@ -95,8 +95,8 @@ impl HostExecArgs {
     pub fn run(&self) -> Result<(), Failure> {
         let host = self.host.find()?;
 
-        // Process 1 outlives a kontiki process that was killed. A host of an older version has none.
-        let Some(pid) = init::running(&host).or_else(|| running(&host)) else {
+        // Process 1 outlives a kontiki process that was killed.
+        let Some(pid) = init::running(&host) else {
             let start = about(&format!("restart {}", host.name), &host.cluster().name);
 
             return Err(

@@ -10,7 +10,7 @@ use crate::layout::HostLayout;
 use crate::settings::LocalSettings;
 
 /// Reads the variables that stand for the flags of `kontiki server`.
-pub fn files(host: &HostLayout) -> ImageFiles {
+pub fn files() -> ImageFiles {
     let path = |name: &str| {
         std::env::var_os(name)
             .filter(|value| !value.is_empty())
@@ -22,8 +22,7 @@ pub fn files(host: &HostLayout) -> ImageFiles {
 
     ImageFiles {
         registries: path("KONTIKI_PRIVATE_REGISTRY"),
-        // Without a root directory of its own, the host would change the settings of the machine.
-        hosts: host.has_own_root().then(|| nodeagent::HOSTS_DIR.into()),
+        hosts: Some(nodeagent::HOSTS_DIR.into()),
         archives: path("KONTIKI_IMAGE_DIR"),
         providers: path("KONTIKI_IMAGE_CREDENTIAL_PROVIDER_CONFIG").map(|config| (config, programs)),
     }

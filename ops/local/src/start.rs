@@ -188,7 +188,6 @@ impl CreateArgs {
 /// The process of a host that has been started, with the progress that it reports.
 struct StartingHost<'a> {
     host: &'a HostLayout,
-    init: PidNamespace,
     lines: Lines<BufReader<ChildStdout>>,
 }
 
@@ -300,7 +299,6 @@ impl StartArgs {
 
             Ok(StartingHost {
                 host,
-                init,
                 lines: self.spawn(host, init)?,
             })
         };
@@ -367,7 +365,7 @@ impl StartArgs {
             .stderr(log)
             .process_group(0);
 
-        let mut child = init.spawn(host, &mut command)?;
+        let mut child = init.spawn(&mut command)?;
         Ok(BufReader::new(child.stdout.take().expect("a piped stdout")).lines())
     }
 }
@@ -375,20 +373,6 @@ impl StartArgs {
 /// Shows the progress of a host until its node is Ready.
 fn followed(starting: StartingHost<'_>, progress: &ProgressReporter) -> Result<(), Failure> {
     let host = starting.host;
-
-    if starting.init == PidNamespace::Machine && host.has_own_root() {
-        let fix = about(
-            &format!("restart --containers {}", host.name),
-            &host.cluster().name,
-        );
-
-        let text = format!(
-            "{} is of an older version and sees the processes of this machine",
-            host.name
-        );
-
-        progress.step(&host.name).done(&format!("{text}, until: {fix}"));
-    }
 
     starting.follow(progress).map_err(|failure| {
         let name = &host.cluster().name;

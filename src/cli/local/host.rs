@@ -37,7 +37,7 @@ const INVITATION_PAUSE: Duration = Duration::from_millis(100);
 pub(in crate::cli) struct HostProcessArgs {
     #[arg(long)]
     name: String,
-    #[arg(long, default_value = "server-0")]
+    #[arg(long)]
     host: String,
     #[arg(long)]
     timeout: u64,
@@ -82,8 +82,6 @@ impl HostProcessArgs {
 
         let host = cluster.named(&self.host).ok_or_else(unknown)?;
 
-        // The socket of an older version, whose server owned the published ports.
-        let _ = std::fs::remove_file(host.dir().join("ports.sock"));
         let pid = processes::remember().step("cannot read the id of this process")?;
         std::fs::write(host.pid_file(), pid).step("cannot write the pid file")?;
 
@@ -372,11 +370,6 @@ fn node(
     let dir = host.dir();
     let families = settings.ip_family.families();
 
-    let (pods_dir, logs_dir) = match host.has_own_root() {
-        true => ("/var/lib/kubelet".into(), "/var/log/pods".into()),
-        false => (dir.join("kubelet"), dir.join("log/pods")),
-    };
-
     let mut kubelet = kubelet.unwrap_or_default().on_shared_disk();
     kubelet.static_pod_path.get_or_insert(dir.join("static-pods"));
 
@@ -392,14 +385,14 @@ fn node(
         features,
         profile: compose::NodeProfile {
             kubelet,
-            images: sources::files(host),
+            images: sources::files(),
             allows_egress: settings.allow_egress,
             ..compose::NodeProfile::default()
         },
         runtime_endpoint: host.runtime_socket(),
-        pods_dir,
-        logs_dir,
-        log_links_dir: host.has_own_root().then(|| "/var/log/containers".into()),
+        pods_dir: "/var/lib/kubelet".into(),
+        logs_dir: "/var/log/pods".into(),
+        log_links_dir: Some("/var/log/containers".into()),
         cni_conf_dir: (settings.cni == LocalCni::Builtin).then(|| dir.join("cni/net.d")),
         always_tunnels: false,
         cni_data_dir: dir.join("cni/ipam"),

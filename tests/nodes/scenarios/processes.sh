@@ -79,19 +79,3 @@ test "$(cat agent-0/init.pid)" != "$init"
 apart
 shows '1' on agent-0 grep -c ' /proc ' /proc/self/mounts
 remove pod seeing
-
-# A host of an older version has the /proc of the machine, no process 1, and processes that go on. They stay where they are
-# until the whole host restarts.
-cluster kill --containers agent-1
-rm agent-1/init.pid
-nsenter --mount=ns/agent-1 mount -t proc proc /proc
-sleep 9999 &
-for system in /sys/fs/cgroup{/pids,}"/kontiki/${FOLDER##*/}/agent-1/system"; do
-    [ ! -d "$system" ] || echo $! >"$system/cgroup.procs"
-done
-shows '*agent-1 is of an older version*agent-1 Ready*' "$KONTIKI" local restart agent-1 --name "${FOLDER##*/}"
-kill -0 $!
-test "$(readlink "/proc/$(cat agent-1/kontiki.pid)/ns/pid")" = "$(readlink /proc/self/ns/pid)"
-cluster kill --containers agent-1
-cluster restart agent-1
-test "$(readlink "/proc/$(cat agent-1/kontiki.pid)/ns/pid")" != "$(readlink /proc/self/ns/pid)"
