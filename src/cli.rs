@@ -3,7 +3,6 @@
 use std::ffi::OsString;
 use std::path::PathBuf;
 
-use clap::parser::ValueSource;
 use clap::{ArgMatches, Command, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use command::failure::Failure;
 use kontiki_cluster::config::files::HostSettings;
@@ -24,6 +23,7 @@ mod dev;
 mod export;
 mod extras;
 mod get;
+mod help;
 mod history;
 mod image;
 mod images;
@@ -60,9 +60,6 @@ mod upgrade;
 mod volume;
 mod witness;
 
-/// The last words of the commands for operators that change nothing. All others count as changes.
-const READING_VERBS: [&str; 5] = ["list", "plan", "status", "verify", "wait"];
-
 /// A complete Kubernetes cluster in a single binary.
 #[derive(Debug, Parser)]
 #[command(name = "kontiki", version = kontiki_cluster::skew::VERSION, propagate_version = true, arg_required_else_help = true)]
@@ -73,83 +70,32 @@ pub struct Cli {
     log: log::LogFlags,
 }
 
+// The order is that of the help, and decides under which of its headings a command stands.
 #[derive(Debug, Subcommand)]
 enum CliVerb {
-    /// Run an API server, controllers and a scheduler without root, for tests of operators.
-    Dev(Box<dev::DevArgs>),
-    /// Run a control-plane replica, and a worker node unless --no-agent is given.
-    Server(Box<server::ServerArgs>),
-    /// Check whether this host can run a server, a worker node or a witness, or whether the network of the cluster works.
-    Check(Box<check::CheckArgs>),
-    /// Install Kontiki on this host as a systemd service.
-    Install {
-        #[command(subcommand)]
-        verb: install::InstallVerb,
-    },
-    /// Remove Kontiki from this host, with its pods, network rules and data.
-    Uninstall(install::UninstallArgs),
-    /// Run a worker node that joins the cluster of a server.
-    Agent(Box<agent::AgentArgs>),
-    /// Run a witness: a third vote that lets a cluster of two servers tolerate the loss of one.
-    Witness(Box<witness::WitnessArgs>),
-    /// Run only the controllers, in the place of kube-controller-manager.
-    Controllers(Box<separate::ControllersArgs>),
-    /// Run only the scheduler, in the place of kube-scheduler.
-    Scheduler(separate::SchedulerArgs),
-    /// Run only the service proxy, in the place of kube-proxy.
-    Proxy(Box<separate::ProxyArgs>),
-    /// Manage the tokens with which hosts join.
-    Token {
-        #[command(subcommand)]
-        verb: token::TokenVerb,
-    },
-    /// List and rotate the certificates of the server or worker node on this host, and the CAs of the cluster.
-    Cert {
-        #[command(subcommand)]
-        verb: cert::CertVerb,
-    },
-    /// List, remove and replace the servers and witnesses of a cluster.
-    Member {
-        #[command(subcommand)]
-        verb: member::MemberVerb,
-    },
-    /// Make a new cluster from the data of one stopped server or witness, after the majority of the servers was lost.
-    Recover(recover::RecoverArgs),
     /// Show whether the cluster is healthy, and what to do if it is not.
     Status(status::StatusArgs),
-    /// Test the receivers to which the cluster sends its findings.
-    Notify {
+    /// Show what uses the store and the server.
+    Top(top::TopArgs),
+    /// Print a link that opens the web UI as the user of the kubeconfig.
+    Ui(ui::UiArgs),
+    /// Show the settings of the server on this host, and change those of the running cluster.
+    Config {
         #[command(subcommand)]
-        verb: notify::NotifyVerb,
-    },
-    /// Create, schedule and verify backups of a running cluster.
-    Backup(backup::BackupCommandArgs),
-    /// Restore an object, a namespace or a lost cluster to a time or a revision.
-    Restore(restore::RestoreArgs),
-    /// List the built-in volumes, move them to other nodes, and recover those of a lost node.
-    Volume {
-        #[command(subcommand)]
-        verb: volume::VolumeVerb,
+        verb: config::ConfigVerb,
     },
     /// Push images to the cluster without a registry, and list and remove them.
     Image {
         #[command(subcommand)]
         verb: image::ImageVerb,
     },
-    /// Create the data of a first server from a cluster of kubeadm, k3s, RKE2 or k0s.
-    Import(Box<import::ImportArgs>),
-    /// Write the cluster for upstream's control plane, or namespaces as manifests.
-    Export {
+    /// Apply the objects in files as one transaction: all of them, or none.
+    Apply(apply::ApplyArgs),
+    /// List the built-in volumes, move them to other nodes, and recover those of a lost node.
+    Volume {
         #[command(subcommand)]
-        verb: export::ExportVerb,
+        verb: volume::VolumeVerb,
     },
-    /// Create kubeconfigs for other users, and print that of a container.
-    Kubeconfig {
-        #[command(subcommand)]
-        verb: kubeconfig::KubeconfigVerb,
-    },
-    /// Rotate the key that encrypts Secrets, and encrypt further resources.
-    Secrets(secrets::SecretsArgs),
     /// List the changes of an object: when, by whom, and in which fields.
     History(history::HistoryArgs),
     /// Compare an object at two times, or list everything that has changed between them.
@@ -162,31 +108,83 @@ enum CliVerb {
     Revert(revert::RevertArgs),
     /// Create a deleted object again, or a deleted namespace with its contents.
     Undelete(apply::UndeleteArgs),
-    /// Apply the objects in files as one transaction: all of them, or none.
-    Apply(apply::ApplyArgs),
-    /// Show what uses the store and the server.
-    Top(top::TopArgs),
-    /// Print a link that opens the web UI as the user of the kubeconfig.
-    Ui(ui::UiArgs),
-    /// Export alerts and a dashboard.
-    Monitoring {
+    /// Create, schedule and verify backups of a running cluster.
+    Backup(backup::BackupCommandArgs),
+    /// Restore an object, a namespace or a lost cluster to a time or a revision.
+    Restore(restore::RestoreArgs),
+    /// Make a new cluster from the data of one stopped server or witness, after the majority of the servers was lost.
+    Recover(recover::RecoverArgs),
+    /// Create the data of a first server from a cluster of kubeadm, k3s, RKE2 or k0s.
+    Import(Box<import::ImportArgs>),
+    /// Write the cluster for upstream's control plane, or namespaces as manifests.
+    Export {
         #[command(subcommand)]
-        verb: monitoring::MonitoringVerb,
+        verb: export::ExportVerb,
     },
-    /// Show the settings of the server on this host, and change those of the running cluster.
-    Config {
+    /// Check whether this host can run a server, a worker node or a witness, or whether the network of the cluster works.
+    Check(Box<check::CheckArgs>),
+    /// Install Kontiki on this host as a systemd service.
+    Install {
         #[command(subcommand)]
-        verb: config::ConfigVerb,
+        verb: install::InstallVerb,
+    },
+    /// Manage the tokens with which hosts join.
+    Token {
+        #[command(subcommand)]
+        verb: token::TokenVerb,
+    },
+    /// List, remove and replace the servers and witnesses of a cluster.
+    Member {
+        #[command(subcommand)]
+        verb: member::MemberVerb,
     },
     /// Upgrade a cluster to a new version, or roll back.
     Upgrade {
         #[command(subcommand)]
         verb: upgrade::UpgradeVerb,
     },
+    /// Remove Kontiki from this host, with its pods, network rules and data.
+    Uninstall(install::UninstallArgs),
+    /// Create kubeconfigs for other users, and print that of a container.
+    Kubeconfig {
+        #[command(subcommand)]
+        verb: kubeconfig::KubeconfigVerb,
+    },
+    /// List and rotate the certificates of the server or worker node on this host, and the CAs of the cluster.
+    Cert {
+        #[command(subcommand)]
+        verb: cert::CertVerb,
+    },
+    /// Rotate the key that encrypts Secrets, and encrypt further resources.
+    Secrets(secrets::SecretsArgs),
     /// Manage clusters on this machine that run in network namespaces.
     Local {
         #[command(subcommand)]
         verb: local::LocalVerb,
+    },
+    /// Run an API server, controllers and a scheduler without root, for tests of operators.
+    Dev(Box<dev::DevArgs>),
+    /// Run a control-plane replica, and a worker node unless --no-agent is given.
+    Server(Box<server::ServerArgs>),
+    /// Run a worker node that joins the cluster of a server.
+    Agent(Box<agent::AgentArgs>),
+    /// Run a witness: a third vote that lets a cluster of two servers tolerate the loss of one.
+    Witness(Box<witness::WitnessArgs>),
+    /// Run only the controllers, in the place of kube-controller-manager.
+    Controllers(Box<separate::ControllersArgs>),
+    /// Run only the scheduler, in the place of kube-scheduler.
+    Scheduler(separate::SchedulerArgs),
+    /// Run only the service proxy, in the place of kube-proxy.
+    Proxy(Box<separate::ProxyArgs>),
+    /// Test the receivers to which the cluster sends its findings.
+    Notify {
+        #[command(subcommand)]
+        verb: notify::NotifyVerb,
+    },
+    /// Export alerts and a dashboard.
+    Monitoring {
+        #[command(subcommand)]
+        verb: monitoring::MonitoringVerb,
     },
     /// Print the versions of kontiki and of Kubernetes.
     Version(about::VersionArgs),
@@ -202,20 +200,10 @@ impl Cli {
     /// A configuration file or a variable is invalid.
     pub fn read() -> Result<Self, Failure> {
         let mut words: Vec<OsString> = std::env::args_os().collect();
-        let mut matches = Self::command().get_matches_from(&words);
+        let mut matches = help::grouped(Self::command()).get_matches_from(&words);
 
-        let further = match matches.subcommand() {
-            Some((name @ ("server" | "agent" | "witness"), command)) => configured(name, command)?,
-            Some((
-                name @ ("backup" | "cert" | "check" | "export" | "import" | "member" | "recover" | "restore"
-                | "secrets" | "status" | "token" | "upgrade" | "volume"),
-                command,
-            )) => data_dir(name, command)?,
-            _ => Vec::new(),
-        };
-
-        if !further.is_empty() {
-            words.extend(further);
+        if let Some((name @ ("server" | "agent" | "witness"), command)) = matches.subcommand() {
+            words.extend(configured(name, command)?);
             matches = Self::command().get_matches_from(&words);
         }
 
@@ -231,43 +219,43 @@ impl Cli {
         let progress = command::progress::ProgressReporter::new(self.log.quiet);
 
         match self.verb {
-            CliVerb::Dev(dev) => dev.run(&progress),
-            CliVerb::Server(server) => server.run(),
-            CliVerb::Check(check) => check.run(&built(), &progress),
-            CliVerb::Install { verb } => verb.run(&built(), &progress),
-            CliVerb::Uninstall(uninstall) => uninstall.run(&built(), &progress),
-            CliVerb::Agent(agent) => agent.run(),
-            CliVerb::Witness(witness) => witness.run(),
-            CliVerb::Controllers(controllers) => controllers.run(),
-            CliVerb::Scheduler(scheduler) => scheduler.run(),
-            CliVerb::Proxy(proxy) => proxy.run(),
-            CliVerb::Token { verb } => verb.run(&progress),
-            CliVerb::Cert { verb } => verb.run(&progress),
-            CliVerb::Member { verb } => verb.run(),
-            CliVerb::Recover(recover) => recover.run(),
             CliVerb::Status(status) => status.run(),
-            CliVerb::Notify { verb } => verb.run(),
-            CliVerb::Backup(backup) => backup.run(&progress),
-            CliVerb::Restore(restore) => restore.run(&progress),
-            CliVerb::Volume { verb } => verb.run(&progress),
+            CliVerb::Top(top) => top.run(),
+            CliVerb::Ui(ui) => ui.run(&progress),
+            CliVerb::Config { verb } => verb.run(&built()),
             CliVerb::Image { verb } => verb.run(&progress),
-            CliVerb::Import(import) => import.run(&progress),
-            CliVerb::Export { verb } => verb.run(),
-            CliVerb::Kubeconfig { verb } => verb.run(),
-            CliVerb::Secrets(secrets) => secrets.run(),
+            CliVerb::Apply(apply) => apply.run(),
+            CliVerb::Volume { verb } => verb.run(&progress),
             CliVerb::History(history) => history.run(),
             CliVerb::Diff(diff) => diff.run(),
             CliVerb::Blame(blame) => blame.run(),
             CliVerb::Get(get) => get.run(),
             CliVerb::Revert(revert) => revert.run(),
             CliVerb::Undelete(undelete) => undelete.run(),
-            CliVerb::Apply(apply) => apply.run(),
-            CliVerb::Top(top) => top.run(),
-            CliVerb::Ui(ui) => ui.run(&progress),
-            CliVerb::Monitoring { verb } => verb.run(),
-            CliVerb::Config { verb } => verb.run(&built()),
+            CliVerb::Backup(backup) => backup.run(&progress),
+            CliVerb::Restore(restore) => restore.run(&progress),
+            CliVerb::Recover(recover) => recover.run(),
+            CliVerb::Import(import) => import.run(&progress),
+            CliVerb::Export { verb } => verb.run(),
+            CliVerb::Check(check) => check.run(&built(), &progress),
+            CliVerb::Install { verb } => verb.run(&built(), &progress),
+            CliVerb::Token { verb } => verb.run(&progress),
+            CliVerb::Member { verb } => verb.run(),
             CliVerb::Upgrade { verb } => verb.run(&progress),
+            CliVerb::Uninstall(uninstall) => uninstall.run(&built(), &progress),
+            CliVerb::Kubeconfig { verb } => verb.run(),
+            CliVerb::Cert { verb } => verb.run(&progress),
+            CliVerb::Secrets(secrets) => secrets.run(),
             CliVerb::Local { verb } => verb.run(&progress),
+            CliVerb::Dev(dev) => dev.run(&progress),
+            CliVerb::Server(server) => server.run(),
+            CliVerb::Agent(agent) => agent.run(),
+            CliVerb::Witness(witness) => witness.run(),
+            CliVerb::Controllers(controllers) => controllers.run(),
+            CliVerb::Scheduler(scheduler) => scheduler.run(),
+            CliVerb::Proxy(proxy) => proxy.run(),
+            CliVerb::Notify { verb } => verb.run(),
+            CliVerb::Monitoring { verb } => verb.run(),
             CliVerb::Version(version) => version.run(),
             CliVerb::Completion(completion) => completion.run(Self::command()),
         }
@@ -288,70 +276,6 @@ fn configured(name: &str, given: &ArgMatches) -> Result<Vec<OsString>, Failure> 
         HostSettings::of_command(command, given.get_one::<PathBuf>("config").map(PathBuf::as_path))?;
 
     settings.arguments(&root, command, Some(given))
-}
-
-/// The data directory of the server on this host, for a command that needs it and whose user has not named it.
-fn data_dir<'a>(mut verb: &'a str, mut command: &'a ArgMatches) -> Result<Vec<OsString>, Failure> {
-    while let Some(part) = command.subcommand() {
-        (verb, command) = part;
-    }
-
-    let is_known = |id: &str| command.try_contains_id(id).is_ok_and(|is_known| is_known);
-    let is_given = |id: &str| command.try_get_raw(id).is_ok_and(|value| value.is_some());
-
-    let is_default =
-        is_known("data_dir") && command.value_source("data_dir") == Some(ValueSource::DefaultValue);
-
-    // With another cluster, the directory is not read.
-    if !is_default
-        || ["local", "local_name", "kubeconfig", "context"]
-            .into_iter()
-            .any(is_given)
-    {
-        return Ok(Vec::new());
-    }
-
-    let has_token = is_given("token_file");
-
-    let mut words: Vec<_> = (is_known("find_cluster") && !has_token)
-        .then(|| OsString::from("--find-cluster"))
-        .into_iter()
-        .collect();
-
-    if !words.is_empty() && READING_VERBS.contains(&verb) {
-        words.push("--only-reads".into());
-    }
-
-    let mut settings = match server_settings() {
-        // A user who may not read the configuration may not read the data either, but may have a token or a kubeconfig.
-        Err(_) if has_token || (!words.is_empty() && is_configuration_private()) => return Ok(words),
-        settings => settings?,
-    };
-
-    let found = settings
-        .node
-        .remove("data-dir")
-        .map(|found| found.values)
-        .unwrap_or_default();
-
-    words.extend(
-        found
-            .into_iter()
-            .map(|dir| OsString::from(format!("--data-dir={dir}"))),
-    );
-
-    Ok(words)
-}
-
-fn is_configuration_private() -> bool {
-    let opened = std::fs::File::open("/etc/kontiki/config.yaml");
-    opened.is_err_and(|error| error.kind() == std::io::ErrorKind::PermissionDenied)
-}
-
-/// The settings of the server on this host.
-fn server_settings() -> Result<HostSettings, Failure> {
-    let file = std::env::var_os("KONTIKI_CONFIG").map(PathBuf::from);
-    HostSettings::of_command(server::command(&built()), file.as_deref())
 }
 
 /// The command line, with the flags that all commands share.

@@ -1,39 +1,19 @@
-//! The connection of the commands that act as the user of a kubeconfig, as kubectl does.
+//! The requests of commands in the JSON of the API, and the objects that their words name.
 
-use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
 use command::failure::{Failure, FailureCode, FailureContext};
-use command::process::run;
 use http::{Method, Request, header};
 use hyper::body::Bytes;
 use json_tree::Value;
-use kontiki_cluster::kubeconfig::{ANSWER_MAX, KubeconfigClient, KubeconfigOverrides, StreamedBody};
-use kontiki_local::ExistingCluster;
+use kontiki_cluster::kubeconfig::{ANSWER_MAX, KubeconfigClient, StreamedBody};
 use netproxy::views::{items, text};
-use values::command_line;
-use values::shell::CommandLine;
 
 use super::table::safe;
 
 pub(super) const JSON: &str = "application/json";
-/// The kubeconfig of an installed server.
-const INSTALLED: &str = "/etc/kontiki/kubeconfig";
 const DISCOVERY: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
-
-#[derive(Debug, Args)]
-pub(super) struct ApiFlags {
-    /// Kubeconfig; by default the files of KUBECONFIG, merged as in kubectl, or else ~/.kube/config or /etc/kontiki/kubeconfig.
-    #[arg(long, value_name = "FILE")]
-    kubeconfig: Option<PathBuf>,
-    /// Context in the kubeconfig; by default its current one.
-    #[arg(long)]
-    context: Option<String>,
-    /// Name of a cluster of `kontiki local`, instead of a kubeconfig.
-    #[arg(long, value_name = "NAME", conflicts_with_all = ["kubeconfig", "context"])]
-    pub(super) local: Option<String>,
-}
 
 pub(super) struct UserClient(KubeconfigClient);
 
@@ -67,102 +47,7 @@ pub(super) struct ObjectRef {
     pub(super) name: String,
 }
 
-impl ApiFlags {
-    pub(super) fn connect(&self) -> Result<UserClient, Failure> {
-        self.remote(None).map(UserClient)
-    }
-
-    /// The client of the kubeconfig, or of the usual local cluster if there is none. `server` replaces its URL.
-    pub(super) fn remote(&self, server: Option<&str>) -> Result<KubeconfigClient, Failure> {
-        let mut files = self.files()?;
-
-        if files.is_empty() {
-            files.push(
-                ExistingCluster::usual()?
-                    .map(|local| local.kubeconfig())
-                    .ok_or_else(|| {
-                        Failure::new(FailureCode::Usage, "cannot use the kubeconfig")
-                    .why(format!(
-                        "KUBECONFIG is not set, and neither ~/.kube/config nor {INSTALLED} can be read"
-                    ))
-                    .fix("name one with --kubeconfig FILE, or run the command with sudo on a server")
-                    })?,
-            );
-        }
-
-        KubeconfigClient::read(
-            &files,
-            KubeconfigOverrides {
-                context: self.context.as_deref(),
-                server,
-            },
-        )
-    }
-
-    /// The files to merge. Those of KUBECONFIG that do not exist are left out, as in kubectl, unless none exists.
-    pub(super) fn files(&self) -> Result<Vec<PathBuf>, Failure> {
-        if let Some(name) = &self.local {
-            return Ok(vec![ExistingCluster::named(name)?.kubeconfig()]);
-        }
-
-        if let Some(given) = &self.kubeconfig {
-            return Ok(vec![given.clone()]);
-        }
-
-        let list = std::env::var_os("KUBECONFIG").unwrap_or_default();
-        let listed = std::env::split_paths(&list).filter(|path| !path.as_os_str().is_empty());
-        let (present, missing): (Vec<_>, Vec<_>) = listed.partition(|path| path.try_exists().unwrap_or(true));
-        let home = std::env::home_dir().map(|home| home.join(".kube/config"));
-
-        let usual = home
-            .into_iter()
-            .chain([INSTALLED.into()])
-            .find(|path| std::fs::File::open(path).is_ok());
-
-        Ok([present, missing]
-            .into_iter()
-            .find(|files| !files.is_empty())
-            .unwrap_or(usual.into_iter().collect::<Vec<_>>()))
-    }
-
-    /// Whether the command line names a kubeconfig or a context.
-    pub(super) fn is_given(&self) -> bool {
-        self.kubeconfig.is_some() || self.context.is_some()
-    }
-
-    /// These flags for another command, each after a space.
-    pub(super) fn flags(&self) -> CommandLine {
-        let file = self.kubeconfig.as_ref().map(|path| path.display().to_string());
-
-        words([
-            ("kubeconfig", file),
-            ("context", self.context.clone()),
-            ("local", self.local.clone()),
-        ])
-    }
-
-    /// Runs a command with the connection.
-    pub(super) fn run(
-        &self,
-        command: impl AsyncFnOnce(&UserClient) -> Result<(), Failure>,
-    ) -> Result<(), Failure> {
-        let api = self.connect()?;
-        let running: std::pin::Pin<Box<dyn Future<Output = Result<(), Failure>>>> = Box::pin(command(&api));
-        run(running)
-    }
-}
-
 impl UserClient {
-    /// The administrator of the server whose data is in a directory.
-    pub(super) fn administrator(url: &str, dir: &std::path::Path) -> Result<Self, Failure> {
-        let read = |name| kontiki_cluster::administration::read_key(dir, name);
-        let authority = read("pki/ca.crt")?;
-        let certificate = read("pki/admin.crt")?;
-        let key = read("pki/admin.key")?;
-        let remote = KubeconfigClient::with_keys(url, [&authority, &certificate, &key]);
-        remote.map(Self).step("cannot use the keys of the administrator")
-    }
-
     pub(super) fn of(remote: KubeconfigClient) -> Self {
         Self(remote)
     }
@@ -311,8 +196,8 @@ impl UserClient {
         Ok((apiserver::RemoteApiClient::warnings(&head.headers), body.into()))
     }
 
-    /// Servers of other versions ignore the parameters of the history, and would answer with the present.
-    pub(super) async fn need_history(&self) -> Result<(), Failure> {
+    /// Another Kubernetes ignores the parameters of the history, and would answer with the present.
+    async fn need_history(&self) -> Result<(), Failure> {
         let asked = self
             .get("/kontiki/v1/changes", &[("limit", "1"), ("from", "latest")])
             .await;
@@ -321,7 +206,7 @@ impl UserClient {
             .map(drop)
             .map_err(|failure| match failure.code() == FailureCode::NotFound as u8 {
                 true => Failure::new(FailureCode::Skew, format!("{} keeps no history", self.server()))
-                    .fix("upgrade the server"),
+                    .fix("select a cluster of Kontiki with --local, --context or --kubeconfig"),
                 false => failure,
             })
     }
@@ -352,19 +237,6 @@ impl UserClient {
 
         Ok(all)
     }
-}
-
-/// The flags that have a value, for the shell, each after a space.
-pub(super) fn words<const N: usize>(flags: [(&str, Option<String>); N]) -> CommandLine {
-    let mut all = CommandLine::default();
-
-    for (flag, value) in flags {
-        if let Some(value) = value {
-            all = command_line!("{} --{} {}", all, flag, value);
-        }
-    }
-
-    all
 }
 
 pub(super) fn parse(body: &[u8]) -> Result<Value, Failure> {

@@ -11,7 +11,8 @@ use kontiki_backup::moment::RestoreTarget;
 use kontiki_migrate::export::manifests;
 use netproxy::views::items;
 
-use super::api::{ApiFlags, JSON, ObjectArgs, PreferredResource, UserClient};
+use super::api::{JSON, ObjectArgs, PreferredResource, UserClient};
+use super::connection::ApiFlags;
 use super::member::OutputFormat;
 use super::parts;
 use super::table::{cell, safe};

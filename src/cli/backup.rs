@@ -222,7 +222,7 @@ impl BackupCommandArgs {
                 let data = reading::VolumeRepositories {
                     dir: &dir,
                     keys: keys.as_ref(),
-                    connection: &connection,
+                    connection: &connection.reading(),
                 };
 
                 if volumes {
@@ -231,12 +231,12 @@ impl BackupCommandArgs {
                     (json, text + &run(data.summary())?)
                 }
             }
-            BackupVerb::Inspect(one) => one.inspect()?,
+            BackupVerb::Inspect(one) => one.reading().inspect()?,
             BackupVerb::Verify {
                 backup,
                 boot,
                 no_volumes,
-            } => backup.verify(boot, (!no_volumes).then_some(progress))?,
+            } => backup.reading().verify(boot, (!no_volumes).then_some(progress))?,
             BackupVerb::ExportKeys { file, connection } => {
                 ExportedKeys::export(&connection.server_dir()?.join("server"), &file, || {
                     writing::password(&connection)
@@ -366,6 +366,11 @@ async fn unschedule(connection: &ConnectionFlags) -> CommandOutput {
 }
 
 impl BackupLocationArgs {
+    fn reading(mut self) -> Self {
+        self.connection = self.connection.reading();
+        self
+    }
+
     fn find(&self) -> Result<folder::Backup, Failure> {
         let mut backups = folder::list(&self.dir)?;
 

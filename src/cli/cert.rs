@@ -43,7 +43,7 @@ impl CertVerb {
     pub(super) fn run(self, progress: &ProgressReporter) -> Result<(), Failure> {
         match self {
             Self::List { connection, output } => {
-                let listed = list(&connection)?;
+                let listed = list(&connection.reading())?;
                 output.print(&listed, &table(&listed))
             }
             Self::RotateCa(rotate) => rotate.run(RotationSubject::Authority),

@@ -1,7 +1,8 @@
-//! Finds the cluster of a command for operators: the server on this host, a local cluster, or that of a kubeconfig.
+//! Finds the cluster of a command: that of the server on this host, that of a kubeconfig, or a local cluster.
 //!
 //! Flags decide. Without them the order is the same, so a kubeconfig never redirects a command that runs on a server. If the
-//! kubeconfig leads to another cluster, the command refuses to guess.
+//! kubeconfig leads to another cluster, the command refuses to guess. A command with only [`ApiFlags`] acts as a user, as kubectl
+//! does, and therefore begins with the kubeconfig.
 
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
@@ -9,8 +10,9 @@ use std::sync::OnceLock;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use clap::Args;
-use command::failure::{Failure, FailureCode};
-use kontiki_cluster::administration::{AdminAccess, read_key};
+use command::failure::{Failure, FailureCode, FailureContext as _};
+use command::process::run;
+use kontiki_cluster::administration::read_key;
 use kontiki_cluster::config::own_url;
 use kontiki_cluster::kubeconfig::{COMMAND, KubeconfigClient, KubeconfigOverrides};
 use kontiki_cluster::peers::MembersClient;
@@ -25,7 +27,26 @@ use rustls::pki_types::pem::PemObject as _;
 use values::command_line;
 use values::shell::CommandLine;
 
-use super::api::{ApiFlags, UserClient};
+use super::api::UserClient;
+
+/// The kubeconfig of an installed server.
+const INSTALLED: &str = "/etc/kontiki/kubeconfig";
+/// Its path in a data directory.
+const JOIN_TOKEN: &str = "server/join-token";
+
+// The flags of a command that acts as the user of a kubeconfig.
+#[derive(Debug, Args)]
+pub(super) struct ApiFlags {
+    /// Kubeconfig; by default the files of KUBECONFIG, merged as in kubectl, or else ~/.kube/config or /etc/kontiki/kubeconfig.
+    #[arg(long, value_name = "FILE")]
+    kubeconfig: Option<PathBuf>,
+    /// Context in the kubeconfig; by default its current one.
+    #[arg(long)]
+    context: Option<String>,
+    /// Name of a cluster of `kontiki local`, instead of a kubeconfig.
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["kubeconfig", "context"])]
+    pub(super) local: Option<String>,
+}
 
 /// The cluster to ask, and the credentials for it.
 #[derive(Debug, Args)]
@@ -38,130 +59,211 @@ pub(super) struct ConnectionFlags {
     /// URL of any server of the cluster; by default that of the server on this host, or that in the kubeconfig.
     #[arg(long, value_name = "URL", conflicts_with = "local")]
     server: Option<String>,
-    /// Data directory of a server on this host; the join token is read from it.
-    #[arg(long, default_value = "/var/lib/kontiki", conflicts_with = "local")]
-    pub(super) data_dir: PathBuf,
+    /// Data directory of a server on this host, with the join token; by default the configured one, or /var/lib/kontiki.
+    #[arg(long, conflicts_with = "local")]
+    data_dir: Option<PathBuf>,
     /// File that contains the join token, if it is not in --data-dir.
     #[arg(long, env = "KONTIKI_TOKEN_FILE")]
     token_file: Option<PathBuf>,
-    /// [`super::Cli::read`] sets it if the user has named neither a data directory nor a token.
-    #[arg(long, hide = true)]
-    find_cluster: bool,
-    /// It also sets this one, for a command that changes nothing.
-    #[arg(long, hide = true)]
+    #[arg(skip)]
     only_reads: bool,
+    /// It is found once, because a plugin may ask the user for a password.
     #[arg(skip)]
     location: OnceLock<Box<ClusterLocation>>,
 }
 
-/// Where the cluster is. Without a kubeconfig, it is that of the server on this host.
-#[derive(Default)]
-struct ClusterLocation {
-    /// The files of a local cluster can be used also if its kubeconfig cannot.
-    remote: Option<Result<KubeconfigClient, Failure>>,
-    local: Option<ExistingCluster>,
-    /// Whether the user of a kubeconfig was asked for, in whose place no token of a server may act.
-    is_of_user: bool,
+/// Where the cluster is.
+enum ClusterLocation {
+    /// That of the server on this host, or of a join token.
+    Host { url: String, data_dir: PathBuf },
+    /// A local cluster. Its files can be used also if its kubeconfig cannot.
+    Local(ExistingCluster),
+    /// That of a kubeconfig, in the place of whose user no token of a server may act. It may be a local cluster.
+    Kubeconfig {
+        client: Box<KubeconfigClient>,
+        local: Option<ExistingCluster>,
+    },
 }
 
-impl std::fmt::Debug for ClusterLocation {
-    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(
-            formatter,
-            "{:?} {:?}",
-            self.remote.iter().flatten().next().map(KubeconfigClient::server),
-            self.local
-        )
+impl ApiFlags {
+    /// Runs a command with the connection.
+    pub(super) fn run(
+        &self,
+        command: impl AsyncFnOnce(&UserClient) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        let api = self.connect()?;
+        let running: std::pin::Pin<Box<dyn Future<Output = Result<(), Failure>>>> = Box::pin(command(&api));
+        run(running)
+    }
+
+    pub(super) fn connect(&self) -> Result<UserClient, Failure> {
+        self.remote().map(UserClient::of)
+    }
+
+    /// The client of the kubeconfig, or of the usual local cluster if there is none.
+    pub(super) fn remote(&self) -> Result<KubeconfigClient, Failure> {
+        self.find(None)?.ok_or_else(no_kubeconfig)?.connect()
+    }
+
+    /// The files to merge. Those of KUBECONFIG that do not exist are left out, as in kubectl, unless none exists.
+    pub(super) fn files(&self) -> Result<Vec<PathBuf>, Failure> {
+        if let Some(name) = &self.local {
+            return Ok(vec![ExistingCluster::named(name)?.kubeconfig()]);
+        }
+
+        if let Some(given) = &self.kubeconfig {
+            return Ok(vec![given.clone()]);
+        }
+
+        let list = std::env::var_os("KUBECONFIG").unwrap_or_default();
+        let listed = std::env::split_paths(&list).filter(|path| !path.as_os_str().is_empty());
+        let (present, missing): (Vec<_>, Vec<_>) = listed.partition(|path| path.try_exists().unwrap_or(true));
+        let home = std::env::home_dir().map(|home| home.join(".kube/config"));
+
+        let usual = home
+            .into_iter()
+            .chain([INSTALLED.into()])
+            .find(|path| std::fs::File::open(path).is_ok());
+
+        Ok([present, missing]
+            .into_iter()
+            .find(|files| !files.is_empty())
+            .unwrap_or(usual.into_iter().collect::<Vec<_>>()))
+    }
+
+    /// These flags for another command, each after a space.
+    pub(super) fn flags(&self) -> CommandLine {
+        words([
+            ("kubeconfig", self.kubeconfig.as_deref().map(path_word)),
+            ("context", self.context.clone()),
+            ("local", self.local.clone()),
+        ])
+    }
+
+    /// Whether the command line names a kubeconfig, a context or a local cluster.
+    fn is_given(&self) -> bool {
+        self.kubeconfig.is_some() || self.context.is_some() || self.local.is_some()
+    }
+
+    /// The cluster of the kubeconfig, or else the usual local one. `server` replaces the URL in a kubeconfig.
+    fn find(&self, server: Option<&str>) -> Result<Option<ClusterLocation>, Failure> {
+        if let Some(name) = &self.local {
+            return Ok(Some(ClusterLocation::Local(ExistingCluster::named(name)?)));
+        }
+
+        let context = self.context.as_deref();
+        let mut files = self.files()?;
+
+        if files.is_empty() && context.is_some() {
+            files.push(ExistingCluster::usual()?.ok_or_else(no_kubeconfig)?.kubeconfig());
+        }
+
+        if files.is_empty() {
+            return match server {
+                Some(_) => Ok(None),
+                None => Ok(ExistingCluster::usual()?.map(ClusterLocation::Local)),
+            };
+        }
+
+        let client = KubeconfigClient::read(&files, KubeconfigOverrides { context, server })?;
+
+        Ok(Some(ClusterLocation::Kubeconfig {
+            local: ExistingCluster::behind(&client),
+            client: Box::new(client),
+        }))
     }
 }
 
 impl ConnectionFlags {
-    /// An API client with the permissions of the administrator, or of the user of the kubeconfig.
+    /// Says that the command changes nothing. Every other one is treated as a change, see [`Self::need_one_cluster`].
+    pub(super) fn reading(self) -> Self {
+        Self {
+            only_reads: true,
+            ..self
+        }
+    }
+
+    /// The typed objects of the API, with the permissions of the administrator or of the user of the kubeconfig.
     pub(super) fn client(&self) -> Result<controller_runtime::Client, Failure> {
-        Ok(controller_runtime::Client::new(match self.remote()? {
-            Some(remote) => remote.client(COMMAND),
-            None => AdminAccess::read(&self.data_dir.join("server"), vec![server_of(&self.url())?])?.client(),
-        }))
+        let remote = self.location()?.connect()?;
+        Ok(controller_runtime::Client::new(remote.client(COMMAND)))
     }
 
     /// The same for the commands that use the JSON of the API.
     pub(super) fn api(&self) -> Result<UserClient, Failure> {
-        match self.remote()? {
-            Some(remote) => Ok(UserClient::of(remote.clone())),
-            None => UserClient::administrator(
-                &format!("https://{}", server_of(&self.url())?),
-                &self.data_dir.join("server"),
-            ),
-        }
+        self.location()?.connect().map(UserClient::of)
     }
 
-    /// A client for the requests about servers, backups and keys.
+    /// The requests about servers, backups and keys. With the files of a server they show the join token, which works also when
+    /// the administrator has lost the access to the API.
     pub(super) fn members(&self) -> Result<MembersClient, Failure> {
-        let Some(remote) = self.remote()? else {
-            let token = self
-                .token_file
-                .clone()
-                .unwrap_or_else(|| self.data_dir.join("server/join-token"));
+        let location = self.location()?;
 
-            return MembersClient::at(&self.url(), &token);
-        };
+        if let ClusterLocation::Host { url, data_dir } = location {
+            let own = data_dir.join(JOIN_TOKEN);
+            return MembersClient::at(url, self.token_file.as_deref().unwrap_or(&own));
+        }
 
-        // Servers of earlier versions accept only the token, which only root can read.
-        let local = self
-            .local()?
-            .filter(|_| self.location().is_ok_and(|location| !location.is_of_user));
+        let remote = location.connect()?;
 
-        let by_token = local
-            .map(|local| MembersClient::at(remote.server(), &local.server_dir().join("server/join-token")));
+        // Only root can read the token of a local cluster.
+        if let ClusterLocation::Local(local) = location
+            && let Ok(client) = MembersClient::at(remote.server(), &local.server_dir().join(JOIN_TOKEN))
+        {
+            return Ok(client);
+        }
 
-        Ok(by_token
-            .and_then(Result::ok)
-            .unwrap_or_else(|| MembersClient::through(remote.clone())))
+        Ok(MembersClient::through(remote))
     }
 
-    /// A client for the tokens with which hosts join.
+    /// The tokens with which hosts join.
     pub(super) fn tokens(&self) -> Result<TokenAdmin, Failure> {
-        let with_files = || TokenAdmin::at(self.client()?, &self.server_dir()?.join("server"));
+        let remote = self.location()?.connect()?;
+        let client = controller_runtime::Client::new(remote.client(COMMAND));
 
-        match self.remote()? {
-            Some(remote) => {
-                with_files().or_else(|lack| Ok(TokenAdmin::through(self.client()?, remote.clone(), lack)))
-            }
-            None => with_files(),
+        let with_files = self
+            .server_dir()
+            .and_then(|dir| TokenAdmin::at(client.clone(), &dir.join("server")));
+
+        match with_files {
+            Err(lack) if !self.is_on_server()? => Ok(TokenAdmin::through(client, remote, lack)),
+            with_files => with_files,
         }
     }
 
     /// The data directory of a server on this machine, for a command that needs its files.
     pub(super) fn server_dir(&self) -> Result<PathBuf, Failure> {
         match self.location()? {
-            ClusterLocation {
+            ClusterLocation::Host { data_dir, .. } => Ok(data_dir.clone()),
+            ClusterLocation::Local(local)
+            | ClusterLocation::Kubeconfig {
                 local: Some(local), ..
             } => Ok(local.server_dir()),
-            ClusterLocation {
-                remote: Some(Ok(remote)),
-                ..
-            } => Err(needs_files(remote)),
-            _ => Ok(self.data_dir.clone()),
+            ClusterLocation::Kubeconfig { client, .. } => Err(needs_files(client)),
         }
     }
 
     /// The data directory in which a command creates a first server. No cluster is guessed for it.
     pub(super) fn new_server_dir(&self) -> Result<PathBuf, Failure> {
-        match (self.local_name(), self.api.is_given()) {
-            (None, false) => Ok(self.data_dir.clone()),
-            _ => self
-                .local()?
-                .map_or_else(|| self.server_dir(), |local| Ok(local.first_dir())),
+        if !self.names_other_cluster() {
+            return self.own_data_dir();
+        }
+
+        match self.local()? {
+            Some(local) => Ok(local.first_dir()),
+            None => self.server_dir(),
         }
     }
 
     /// The data directories of the server, node or witness on this host, or of the hosts of a local cluster with their names.
     /// `None` for another cluster.
     pub(super) fn host_dirs(&self) -> Result<Option<Vec<(String, PathBuf)>>, Failure> {
-        let has = |folder: &str| std::fs::read_dir(self.data_dir.join(folder)).is_ok();
+        if !self.names_other_cluster() {
+            let data_dir = self.own_data_dir()?;
 
-        if (self.find_cluster && (has("agent") || has("witness"))) || self.is_on_server()? {
-            return Ok(Some(vec![(String::new(), self.data_dir.clone())]));
+            if has_role(&data_dir, "agent") || has_role(&data_dir, "witness") || self.is_on_server()? {
+                return Ok(Some(vec![(String::new(), data_dir)]));
+            }
         }
 
         Ok(self.local()?.map(ExistingCluster::host_dirs))
@@ -178,51 +280,122 @@ impl ConnectionFlags {
 
     /// The local cluster, if the command is for one.
     pub(super) fn local(&self) -> Result<Option<&ExistingCluster>, Failure> {
-        Ok(self.location()?.local.as_ref())
+        Ok(self.location()?.local())
     }
 
     /// Whether the command acts with the files in the data directory on this host.
     pub(super) fn is_on_server(&self) -> Result<bool, Failure> {
-        Ok(self.location()?.remote.is_none())
+        Ok(matches!(self.location()?, ClusterLocation::Host { .. }))
     }
 
     /// Why the service on this host waits for its data directory, if the command is for its cluster.
     pub(super) fn missing_disk(&self) -> Option<Failure> {
-        if self.api.is_given() || self.local_name().is_some() || self.server.is_some() {
+        if self.names_other_cluster() || self.server.is_some() {
             return None;
         }
 
         let settings = own_url::settings().unwrap_or_default();
         let role = ServiceRole::installed().unwrap_or_default();
-        let value = |name: &str| settings.node.get(name)?.values.first().map(PathBuf::from);
 
-        let data_dir = value("data-dir")
-            .filter(|_| self.find_cluster)
-            .unwrap_or_else(|| self.data_dir.clone());
+        let kubeconfig = match settings.node.get("kubeconfig") {
+            Some(setting) if role == ServiceRole::Server => setting.values.first().map(Path::new),
+            _ => None,
+        };
 
-        DataDisk::new(
-            &data_dir,
-            role,
-            value("kubeconfig")
-                .filter(|_| role == ServiceRole::Server)
-                .as_deref(),
-        )
-        .check()
-        .err()
+        DataDisk::new(&self.own_data_dir().ok()?, role, kubeconfig)
+            .check()
+            .err()
+    }
+
+    /// The flags with which a further command for operators finds the same cluster, each after a space.
+    pub(super) fn flags(&self) -> CommandLine {
+        let of_cluster = words([("name", self.local_name.clone()), ("server", self.server.clone())]);
+
+        let of_host = if self.names_other_cluster() {
+            CommandLine::default()
+        } else {
+            words([
+                ("data-dir", self.data_dir.as_deref().map(path_word)),
+                ("token-file", self.token_file.as_deref().map(path_word)),
+            ])
+        };
+
+        command_line!("{}{}{}", self.api.flags(), of_cluster, of_host)
+    }
+
+    /// The same for kubectl and the commands that only know kubeconfigs.
+    pub(super) fn kubectl_flags(&self) -> CommandLine {
+        match self.location() {
+            Ok(ClusterLocation::Local(local)) => {
+                words([("kubeconfig", Some(path_word(&local.kubeconfig())))])
+            }
+            _ => self.api.flags(),
+        }
+    }
+
+    fn location(&self) -> Result<&ClusterLocation, Failure> {
+        if let Some(location) = self.location.get() {
+            return Ok(location);
+        }
+
+        let location = self.find()?;
+        Ok(self.location.get_or_init(|| Box::new(location)))
+    }
+
+    fn find(&self) -> Result<ClusterLocation, Failure> {
+        if let Some(name) = &self.local_name {
+            return ExistingCluster::named(name).map(ClusterLocation::Local);
+        }
+
+        let server = self.server.as_deref().map(url_of).transpose()?;
+
+        if self.api.is_given() {
+            return self.api.find(server.as_deref())?.ok_or_else(no_kubeconfig);
+        }
+
+        let data_dir = self.own_data_dir()?;
+
+        if self.data_dir.is_none() && self.token_file.is_none() {
+            if has_role(&data_dir, "server") {
+                self.need_one_cluster(&data_dir)?;
+            } else if let Some(location) = self.api.find(server.as_deref())? {
+                return Ok(location);
+            }
+        }
+
+        // With --data-dir, the command works also if the configuration cannot be read.
+        let url =
+            server.unwrap_or_else(|| own_url::find(&data_dir, &own_url::settings().unwrap_or_default()));
+        Ok(ClusterLocation::Host { url, data_dir })
+    }
+
+    /// Whether a flag selects a kubeconfig or a local cluster. The files on this host are then not read.
+    fn names_other_cluster(&self) -> bool {
+        self.local_name.is_some() || self.api.is_given()
+    }
+
+    fn own_data_dir(&self) -> Result<PathBuf, Failure> {
+        match own_url::data_dir(self.data_dir.as_deref()) {
+            // A user who may not read the configuration may not read the data either, but may have a token or a kubeconfig.
+            Err(_) if self.token_file.is_some() || is_configuration_private() => Ok(own_url::DATA_DIR.into()),
+            found => found,
+        }
     }
 
     /// Refuses to guess between the server on this host and another cluster that kubectl and `undelete` would use, so that a
     /// rehearsal on a copy does not hit the original. A command that only reads minds the kubeconfig only if KUBECONFIG names it.
-    fn need_one_cluster(&self) -> Result<(), Failure> {
+    fn need_one_cluster(&self, data_dir: &Path) -> Result<(), Failure> {
         let is_chosen = std::env::var_os("KUBECONFIG").is_some_and(|files| !files.is_empty());
 
-        if !self.find_cluster || self.server.is_some() || (self.only_reads && !is_chosen) {
+        if self.server.is_some() || (self.only_reads && !is_chosen) {
             return Ok(());
         }
 
-        let own = read_key(&self.data_dir.join("server"), "pki/ca.crt");
+        let Some((context, other)) = current_authority(&self.api.files()?) else {
+            return Ok(());
+        };
 
-        let (Ok(own), Some((context, other))) = (own, current_authority(&self.api.files()?)) else {
+        let Ok(own) = read_key(&data_dir.join("server"), "pki/ca.crt") else {
             return Ok(());
         };
 
@@ -243,133 +416,94 @@ impl ConnectionFlags {
                 .fix(format!(
                     "add {} for that of the kubeconfig, or {} for that of this host",
                     command_line!("--context {}", context),
-                    command_line!("--data-dir {}", self.data_dir)
+                    command_line!("--data-dir {}", data_dir)
                 )),
         )
     }
+}
 
-    /// The flags with which a further command for operators finds the same cluster, each after a space.
-    pub(super) fn flags(&self) -> CommandLine {
-        let is_dir_given = !self.find_cluster && self.local_name().is_none() && !self.api.is_given();
+impl ClusterLocation {
+    /// The client of the administrator, or of the user of the kubeconfig.
+    fn connect(&self) -> Result<KubeconfigClient, Failure> {
+        if let Some(local) = self.local() {
+            local.need_running()?;
+        }
 
-        let flags = [
-            ("name", self.local_name.clone()),
-            ("server", self.server.clone()),
-            (
-                "data-dir",
-                is_dir_given.then(|| self.data_dir.display().to_string()),
-            ),
-            (
-                "token-file",
-                self.token_file
-                    .as_ref()
-                    .filter(|_| is_dir_given)
-                    .map(|file| file.display().to_string()),
-            ),
-        ];
+        match self {
+            Self::Host { url, data_dir } => {
+                let read = |name| read_key(&data_dir.join("server"), name);
+                let certificate = read("pki/admin.crt")?;
+                let key = read("pki/admin.key")?;
+                let authority = read("pki/ca.crt")?;
 
-        command_line!("{}{}", self.api.flags(), super::api::words(flags))
-    }
-
-    /// The same for kubectl and the commands that only know kubeconfigs.
-    pub(super) fn kubectl_flags(&self) -> CommandLine {
-        match self
-            .location()
-            .ok()
-            .filter(|location| !location.is_of_user)
-            .and_then(|location| location.local.as_ref())
-        {
-            Some(local) => {
-                super::api::words([("kubeconfig", Some(local.kubeconfig().display().to_string()))])
+                KubeconfigClient::with_keys(url, [&authority, &certificate, &key])
+                    .step("cannot use the keys of the administrator")
             }
-            None => self.api.flags(),
-        }
-    }
-
-    /// The server of the kubeconfig, unless the command is for that on this host.
-    fn remote(&self) -> Result<Option<&KubeconfigClient>, Failure> {
-        let location = self.location()?;
-
-        location
-            .local
-            .as_ref()
-            .map(ExistingCluster::need_running)
-            .transpose()?;
-
-        location
-            .remote
-            .as_ref()
-            .map(|remote| remote.as_ref().map_err(Failure::clone))
-            .transpose()
-    }
-
-    fn local_name(&self) -> Option<&str> {
-        self.api.local.as_deref().or(self.local_name.as_deref())
-    }
-
-    fn url(&self) -> String {
-        // With --data-dir, the command works also if the configuration cannot be read.
-        let settings = || own_url::settings().unwrap_or_default();
-
-        self.server
-            .clone()
-            .unwrap_or_else(|| own_url::find(&self.data_dir, &settings()))
-    }
-
-    /// It is found once, because a plugin may ask the user for a password.
-    fn location(&self) -> Result<&ClusterLocation, Failure> {
-        match self.location.get() {
-            Some(location) => Ok(location),
-            None => self
-                .find()
-                .map(|location| &**self.location.get_or_init(|| Box::new(location))),
-        }
-    }
-
-    fn find(&self) -> Result<ClusterLocation, Failure> {
-        let of_local = |local: ExistingCluster| ClusterLocation {
-            remote: Some(KubeconfigClient::read(
-                &[local.kubeconfig()],
-                KubeconfigOverrides::default(),
-            )),
-            local: Some(local),
-            is_of_user: false,
-        };
-
-        if let Some(name) = self.local_name() {
-            return ExistingCluster::named(name).map(of_local);
-        }
-
-        let has_server = || std::fs::read_dir(self.data_dir.join("server")).is_ok();
-
-        if !self.api.is_given() && (!self.find_cluster || has_server()) {
-            self.need_one_cluster()?;
-            return Ok(ClusterLocation::default());
-        }
-
-        if !self.api.is_given() && self.api.files()?.is_empty() {
-            if self.server.is_some() {
-                return Ok(ClusterLocation::default());
+            Self::Local(local) => {
+                KubeconfigClient::read(&[local.kubeconfig()], KubeconfigOverrides::default())
             }
-
-            return Ok(ExistingCluster::usual()?.map(of_local).unwrap_or_default());
+            Self::Kubeconfig { client, .. } => Ok(KubeconfigClient::clone(client)),
         }
+    }
 
-        let server = self
-            .server
-            .as_deref()
-            .map(server_of)
-            .transpose()?
-            .map(|server| format!("https://{server}"));
+    fn local(&self) -> Option<&ExistingCluster> {
+        match self {
+            Self::Host { .. } => None,
+            Self::Local(local) => Some(local),
+            Self::Kubeconfig { local, .. } => local.as_ref(),
+        }
+    }
+}
 
-        let remote = self.api.remote(server.as_deref())?;
-
-        Ok(ClusterLocation {
-            local: ExistingCluster::behind(&remote),
-            remote: Some(Ok(remote)),
-            is_of_user: true,
+/// Without the credentials.
+impl std::fmt::Debug for ClusterLocation {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.write_str(match self {
+            Self::Host { url, .. } => url,
+            Self::Local(local) => local.name(),
+            Self::Kubeconfig { client, .. } => client.server(),
         })
     }
+}
+
+/// The flags that have a value, for the shell, each after a space.
+pub(super) fn words<const N: usize>(flags: [(&str, Option<String>); N]) -> CommandLine {
+    let mut all = CommandLine::default();
+
+    for (flag, value) in flags {
+        if let Some(value) = value {
+            all = command_line!("{} --{} {}", all, flag, value);
+        }
+    }
+
+    all
+}
+
+fn path_word(path: &Path) -> String {
+    path.display().to_string()
+}
+
+/// Checks the value of `--server`, and adds the usual port.
+fn url_of(server: &str) -> Result<String, Failure> {
+    Ok(format!("https://{}", server_of(server)?))
+}
+
+/// Whether this user can read the data of a server, an agent or a witness in a data directory.
+fn has_role(data_dir: &Path, role: &str) -> bool {
+    std::fs::read_dir(data_dir.join(role)).is_ok()
+}
+
+fn is_configuration_private() -> bool {
+    let opened = std::fs::File::open("/etc/kontiki/config.yaml");
+    opened.is_err_and(|error| error.kind() == std::io::ErrorKind::PermissionDenied)
+}
+
+fn no_kubeconfig() -> Failure {
+    Failure::new(FailureCode::Usage, "cannot use the kubeconfig")
+        .why(format!(
+            "KUBECONFIG is not set, and neither ~/.kube/config nor {INSTALLED} can be read"
+        ))
+        .fix("name one with --kubeconfig FILE, or run the command with sudo on a server")
 }
 
 /// The name of the current context, and its CA in PEM, which is empty if it names none. Unlike a client, this runs no plugin that

@@ -21,8 +21,8 @@ use command::progress::ProgressReporter;
 use kontiki_cluster::config::cluster::RequestedSettings;
 
 use super::access::AccessFlags;
-use super::api::ApiFlags;
 use super::audit::AuditFlags;
+use super::connection::ApiFlags;
 use crate::compose::{
     AccessConfig, AdminPermissions, AuditConfig, DevOptions, ServerConfig, ServerExtras, ServerHandle,
 };

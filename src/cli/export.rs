@@ -8,13 +8,15 @@ use api_objects::tree::{at, list_at, str_at};
 use clap::Subcommand;
 use command::failure::{Failure, FailureCode, FailureContext};
 use json_tree::{Value, json};
+use kontiki_cluster::config::own_url;
 use kontiki_migrate::etcd::client::EtcdFlags;
 use kontiki_migrate::etcd::encryption::EncryptionConfiguration;
 use kontiki_migrate::export::{self, ExportReport, manifests};
 use values::command_line;
 use values::shell::{CommandLine, quoted};
 
-use super::api::{ApiFlags, PreferredResource, UserClient};
+use super::api::{PreferredResource, UserClient};
+use super::connection::ApiFlags;
 use super::member::OutputFormat;
 use super::table::safe;
 
@@ -24,9 +26,9 @@ pub(super) enum ExportVerb {
     Etcd {
         /// Directory to create. It grants full control of the cluster.
         dir: PathBuf,
-        /// Data directory of the stopped server.
-        #[arg(long, default_value = "/var/lib/kontiki")]
-        data_dir: PathBuf,
+        /// Data directory of the stopped server; by default the configured one, or /var/lib/kontiki.
+        #[arg(long)]
+        data_dir: Option<PathBuf>,
         /// The EncryptionConfiguration that kube-apiserver will have. Without it, Secrets are not encrypted.
         #[arg(long, value_name = "FILE")]
         encryption_config: Option<PathBuf>,
@@ -63,6 +65,8 @@ impl ExportVerb {
                 running,
                 output,
             } => {
+                let data_dir = own_url::data_dir(data_dir.as_deref())?;
+
                 let encryption = encryption_config
                     .as_deref()
                     .map(EncryptionConfiguration::read)

@@ -7,7 +7,8 @@ use json_tree::Value;
 use kontiki_backup::moment::RestoreTarget;
 use netproxy::views::items;
 
-use super::api::{ApiFlags, JSON, ObjectArgs, parse};
+use super::api::{JSON, ObjectArgs, parse};
+use super::connection::ApiFlags;
 use super::table::{cell, table};
 
 const TABLE: &str = "application/json;as=Table;g=meta.k8s.io;v=v1";

@@ -8,7 +8,8 @@ use json_tree::Value;
 use kontiki_backup::moment::RestoreTarget;
 use netproxy::views::items;
 
-use super::api::{ApiFlags, ObjectArgs};
+use super::api::ObjectArgs;
+use super::connection::ApiFlags;
 use super::member::OutputFormat;
 use super::table::{cell, fitted, safe, time};
 

@@ -15,7 +15,8 @@ use kontiki_images::upload::{self, PushReport, PushStage, PushTransport, UploadB
 use kontiki_images::{ContainerEngine, ImageArchive};
 use netproxy::views::items;
 
-use super::api::{ApiFlags, JSON, UserClient};
+use super::api::{JSON, UserClient};
+use super::connection::ApiFlags;
 use super::member::OutputFormat;
 use super::table::{cell, safe, size, table, time};
 
@@ -339,8 +340,8 @@ impl PushedImagesClient {
                 FailureCode::Skew,
                 format!("{} takes no images", self.api.server()),
             )
-            .why("it is an earlier version of Kontiki, or another Kubernetes")
-            .fix("upgrade the cluster, or select another one with --context or --kubeconfig"));
+            .why("it is another Kubernetes")
+            .fix("select a cluster of Kontiki with --local, --context or --kubeconfig"));
         }
 
         listed

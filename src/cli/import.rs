@@ -8,6 +8,7 @@ use command::progress::ProgressReporter;
 use json_tree::json;
 use kontiki_cluster::config::cluster::ClusterFlags;
 use kontiki_cluster::config::k3s::{self, K3sOptions};
+use kontiki_cluster::config::own_url;
 use kontiki_cluster::kubeconfig::{KubeconfigClient, KubeconfigOverrides};
 use kontiki_migrate::etcd::encryption::EncryptionConfiguration;
 use kontiki_migrate::import::{
@@ -53,9 +54,9 @@ pub(super) struct ImportArgs {
     /// from /etc/rancher/k3s if the source is k3s.
     #[arg(long, value_name = "FILE")]
     k3s_config: Option<PathBuf>,
-    /// Directory in which the data of the first server is created.
-    #[arg(long, default_value = "/var/lib/kontiki")]
-    data_dir: PathBuf,
+    /// Directory in which the data of the first server is created; by default the configured one, or /var/lib/kontiki.
+    #[arg(long)]
+    data_dir: Option<PathBuf>,
     /// Output format.
     #[arg(short, long, value_enum, default_value_t = OutputFormat::Table)]
     output: OutputFormat,
@@ -70,8 +71,10 @@ fn setting(text: &str) -> Result<(String, String), String> {
 
 impl ImportArgs {
     pub(super) fn run(self, progress: &ProgressReporter) -> Result<(), Failure> {
+        let data_dir = own_url::data_dir(self.data_dir.as_deref())?;
+
         if !self.check {
-            import::check_vacant(&self.data_dir)?;
+            import::check_vacant(&data_dir)?;
         }
 
         let read = import::ImportedCluster::read(self.request()?, progress)?;
@@ -123,7 +126,7 @@ impl ImportArgs {
 
         let step = progress.step("writing the store");
 
-        let revision = match read.write(&self.data_dir) {
+        let revision = match read.write(&data_dir) {
             Ok(revision) => revision,
             Err(failure) => {
                 step.failed();
@@ -133,7 +136,7 @@ impl ImportArgs {
 
         step.done("wrote the store and read it back");
         json["revision"] = revision.into();
-        let dir = quoted(self.data_dir.display());
+        let dir = quoted(data_dir.display());
 
         let server = command_line!("kontiki server --no-agent --data-dir {}", dir);
         let command = safe(CommandLine::of_words([server].into_iter().chain(flags)).as_str());

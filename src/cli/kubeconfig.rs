@@ -21,7 +21,7 @@ use json_tree::{Value, json};
 use kontiki_cluster::kubeconfig::COMMAND;
 use values::command_line;
 
-use super::api::ApiFlags;
+use super::connection::ApiFlags;
 
 pub(super) use print::KubeconfigPrintArgs;
 
@@ -127,7 +127,7 @@ impl KubeconfigCreateArgs {
             );
         }
 
-        let remote = self.api.remote(None)?;
+        let remote = self.api.remote()?;
 
         let issued = run(async {
             let client = Client::new(remote.client(COMMAND));

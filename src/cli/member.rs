@@ -76,7 +76,7 @@ impl MemberVerb {
     pub(super) fn run(self) -> Result<(), Failure> {
         run(async {
             match self {
-                Self::List { connection, output } => list(&connection.members()?, output).await,
+                Self::List { connection, output } => list(&connection.reading().members()?, output).await,
                 Self::Remove { member, connection } => {
                     let members = connection.members()?;
                     let leaving = known(&members.list().await?, &member)?;

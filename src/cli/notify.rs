@@ -9,8 +9,9 @@ use json_tree::{Value, json};
 use kontiki_health::notify::trial::{NAME, RESULTS, ReceiverTestResult};
 use netproxy::views::text;
 
-use super::api::{ApiFlags, UserClient};
+use super::api::UserClient;
 use super::apply::TRANSACTIONS;
+use super::connection::ApiFlags;
 use super::member::OutputFormat;
 use super::settings;
 use super::table::{safe, table};

@@ -6,7 +6,7 @@ use restore_plan::RestoreReportRow;
 
 use super::table::table;
 
-/// The table of the parts. `None` without any, as from a server of an earlier version.
+/// The table of the parts. `None` without any.
 pub(super) fn text(parts: &[RestoreReportRow]) -> Option<String> {
     (!parts.is_empty()).then(|| at(parts, Timestamp::now()))
 }

@@ -11,6 +11,7 @@ use clap::Args;
 use command::failure::{Failure, FailureCode, FailureContext};
 use command::output::answer;
 use command::process::run;
+use kontiki_cluster::config::own_url;
 use kontiki_cluster::keys::file::KeyFile;
 use kontiki_cluster::peers::FOUNDER;
 use kontiki_cluster::{data_dir, remains, witness};
@@ -26,9 +27,9 @@ const SERVER: &str = "server";
 /// Flags of `kontiki recover`.
 #[derive(Debug, Args)]
 pub(super) struct RecoverArgs {
-    /// Data directory of the stopped server from which the new cluster is made.
-    #[arg(long, default_value = "/var/lib/kontiki")]
-    data_dir: PathBuf,
+    /// Data directory of the stopped server from which the new cluster is made; by default the configured one, or /var/lib/kontiki.
+    #[arg(long)]
+    data_dir: Option<PathBuf>,
     /// Data directory of another stopped server or witness, or a copy of it. The command is refused if that one has newer
     /// data. May be given more than once.
     #[arg(long, value_name = "DIR")]
@@ -53,6 +54,8 @@ struct MemberDirectory {
 
 impl RecoverArgs {
     pub(super) fn run(self) -> Result<(), Failure> {
+        let data_dir = own_url::data_dir(self.data_dir.as_deref())?;
+
         let witness = self
             .witness
             .as_ref()
@@ -60,10 +63,10 @@ impl RecoverArgs {
             .transpose()?;
 
         if let (Some(witness), Some(keys)) = (&witness, &self.keys) {
-            return self.with_keys(witness, keys);
+            return self.with_keys(&data_dir, witness, keys);
         }
 
-        let mut survivor = self.survivor()?;
+        let mut survivor = self.survivor(&data_dir)?;
 
         witness
             .iter()
@@ -101,17 +104,15 @@ impl RecoverArgs {
         }
 
         self.confirm()?;
-        self.found(survivor)
+        Self::found(&data_dir, survivor)
     }
 
-    fn survivor(&self) -> Result<MemberDirectory, Failure> {
-        if self.data_dir.join(SERVER).exists()
-            || (self.witness.is_none() && role_in(&self.data_dir) == SERVER)
-        {
-            return MemberDirectory::open(&self.data_dir, SERVER);
+    fn survivor(&self, data_dir: &Path) -> Result<MemberDirectory, Failure> {
+        if data_dir.join(SERVER).exists() || (self.witness.is_none() && role_in(data_dir) == SERVER) {
+            return MemberDirectory::open(data_dir, SERVER);
         }
 
-        Err(Failure::new(FailureCode::NotFound, format!("{} contains no server of a cluster", self.data_dir.display()))
+        Err(Failure::new(FailureCode::NotFound, format!("{} contains no server of a cluster", data_dir.display()))
             .why("a witness has the objects, but none of the keys that a server needs")
             .fix("copy the data directory of the witness to the host of a server, and run there: kontiki recover --witness COPY\n\
                   if no server has its data, add the file of `kontiki backup export-keys`: --keys FILE"))
@@ -163,8 +164,8 @@ impl RecoverArgs {
     }
 
     /// Creates a first server from the data of a witness and the exported keys.
-    fn with_keys(&self, witness: &MemberDirectory, keys: &Path) -> Result<(), Failure> {
-        let dir = self.data_dir.join(SERVER);
+    fn with_keys(&self, data_dir: &Path, witness: &MemberDirectory, keys: &Path) -> Result<(), Failure> {
+        let dir = data_dir.join(SERVER);
 
         if dir.exists() {
             let command = command_line!("mv {0} {0}.old", dir);
@@ -197,7 +198,7 @@ impl RecoverArgs {
                 data_dir::explained(dir, "cannot write the data of the new cluster", &error)
             })?;
 
-            command::disk_identity::consent(&self.data_dir)
+            command::disk_identity::consent(data_dir)
         })?;
 
         answer(&format!(
@@ -234,7 +235,7 @@ impl RecoverArgs {
 
     /// The identity is replaced first. If the command is interrupted after that, the server has no quorum and no
     /// contact to the old ones, and the command can be repeated.
-    fn found(&self, survivor: MemberDirectory) -> Result<(), Failure> {
+    fn found(data_dir: &Path, survivor: MemberDirectory) -> Result<(), Failure> {
         let MemberDirectory { dir, id, data } = survivor;
         let address = address_of(id, &data.members());
 
@@ -253,8 +254,8 @@ impl RecoverArgs {
             .map_err(|error| data_dir::explained(&dir, "cannot write the data of the new cluster", &error))?;
 
         let host = address.rsplit_once(':').map_or("THIS_HOST", |(host, _)| host);
-        let dir = self.data_dir.display();
-        let start = command_line!("kontiki server --data-dir {}", self.data_dir);
+        let dir = data_dir.display();
+        let start = command_line!("kontiki server --data-dir {}", data_dir);
         let join = command_line!(
             "kontiki server --join {} --token-file TOKEN",
             format!("https://{host}:6443")

@@ -7,7 +7,8 @@ use kontiki_backup::moment::RestoreTarget;
 use netproxy::views::items;
 use values::command_line;
 
-use super::api::{ApiFlags, ObjectArgs, words};
+use super::api::ObjectArgs;
+use super::connection::{ApiFlags, words};
 use super::history::difference;
 use super::member::OutputFormat;
 use super::parts;
@@ -47,27 +48,16 @@ impl RevertArgs {
                 words([("namespace", namespace)]),
                 self.api.flags()
             );
-            let is_missing = |failure: &Failure| failure.code() == FailureCode::NotFound as u8;
 
-            api.get(&object.path(), &[])
-                .await
-                .map_err(|failure| match is_missing(&failure) {
+            api.get(&object.path(), &[]).await.map_err(|failure| {
+                match failure.code() == FailureCode::NotFound as u8 {
                     true => failure.fix(format!(
                         "if it was deleted: {}",
                         command_line!("kontiki undelete {} --at {}", arguments, to)
                     )),
                     false => failure,
-                })?;
-
-            // A server that has the endpoint refuses the method instead.
-            if api
-                .get("/kontiki/v1/revert", &[])
-                .await
-                .is_err_and(|failure| is_missing(&failure))
-            {
-                let what = format!("{} cannot revert objects", api.server());
-                return Err(Failure::new(FailureCode::Skew, what).fix("upgrade the server"));
-            }
+                }
+            })?;
 
             let from = self.from.map(|from| from.to_string()).unwrap_or_default();
 

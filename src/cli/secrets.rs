@@ -54,12 +54,12 @@ struct PruneKeysArgs {
 
 impl SecretsArgs {
     pub(super) fn run(self) -> Result<(), Failure> {
-        let (request, connection) = match &self.verb {
-            SecretsVerb::Status(connection) => (KeyRequest::Status, connection),
+        let (request, connection) = match self.verb {
+            SecretsVerb::Status(connection) => (KeyRequest::Status, connection.reading()),
             SecretsVerb::RotateKey(rotate) if rotate.replace_backup_key => {
-                (KeyRequest::RotateWithBackupKey, &rotate.connection)
+                (KeyRequest::RotateWithBackupKey, rotate.connection)
             }
-            SecretsVerb::RotateKey(rotate) => (KeyRequest::Rotate, &rotate.connection),
+            SecretsVerb::RotateKey(rotate) => (KeyRequest::Rotate, rotate.connection),
             SecretsVerb::Reencrypt(connection) => (KeyRequest::Reencrypt, connection),
             SecretsVerb::PruneKeys(prune) => return prune.run(self.output),
         };

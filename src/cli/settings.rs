@@ -6,8 +6,9 @@ use clap::Args;
 use command::failure::{Failure, FailureCode};
 use json_tree::{Value, json};
 
-use super::api::{ApiFlags, UserClient};
+use super::api::UserClient;
 use super::apply::TRANSACTIONS;
+use super::connection::ApiFlags;
 use super::member::OutputFormat;
 use super::table::{cell, table};
 

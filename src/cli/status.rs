@@ -7,7 +7,7 @@ use command::terminal::line;
 use jiff::Timestamp;
 use json_tree::{Value, json};
 use kontiki_cluster::peers::MemberList;
-use kontiki_health::status::{ClusterHealth, FindingName, HealthFinding, LOG, RECOVER, RENEW, RESTART, age};
+use kontiki_health::status::{ClusterHealth, FindingName, LOG, RECOVER, RENEW, RESTART, age};
 use netproxy::views::{items, text};
 use serde::Deserialize as _;
 use values::command_line;
@@ -52,7 +52,9 @@ pub(super) struct StatusArgs {
 }
 
 impl StatusArgs {
-    pub(super) fn run(self) -> Result<(), Failure> {
+    pub(super) fn run(mut self) -> Result<(), Failure> {
+        self.connection = self.connection.reading();
+
         let mut json = run(async {
             // The join token works also when the administrator has lost the access to the API.
             if self.connection.is_on_server()?
@@ -64,8 +66,6 @@ impl StatusArgs {
             self.connection.api()?.status().await
         })
         .map_err(|failure| self.connection.missing_disk().unwrap_or(failure))?;
-
-        complete(&mut json);
 
         for finding in json
             .get_mut("findings")
@@ -163,32 +163,6 @@ impl StatusArgs {
     }
 }
 
-/// Says in the answer of an earlier version that it has not checked the other servers, nor the disks of its own.
-fn complete(status: &mut Value) {
-    if status.get("servers").is_some() || items(&status["members"]).is_empty() {
-        return;
-    }
-
-    let what = "the asked server has an earlier version, which checks no disks and no other server";
-
-    let finding = HealthFinding::new(
-        FindingName::CheckIncomplete,
-        "check/servers",
-        what,
-        "upgrade the servers: kontiki upgrade plan",
-    );
-
-    if status["health"] == ClusterHealth::Healthy.as_str() {
-        status["health"] = json!(ClusterHealth::Unknown);
-    }
-
-    status["findings"] = items(&status["findings"])
-        .iter()
-        .cloned()
-        .chain([json!(finding)])
-        .collect();
-}
-
 /// The text for a status in JSON. A server of `kontiki dev` has no members.
 fn page(status: &Value) -> Result<String, Failure> {
     let servers = MemberList::deserialize(status).step("cannot read the answer of the server")?;
@@ -259,14 +233,9 @@ fn incident(findings: &[Value]) -> String {
     // Messages contain what users wrote, which must not control the terminal.
     let field = |finding: &Value, name: &str| line(text(&finding[name]));
 
-    let head = |finding: &Value| match field(finding, "name") {
-        // Earlier versions name no findings.
-        name if name.is_empty() => field(finding, "what"),
-        name => format!(
-            "{} {name}: {}",
-            field(finding, "severity"),
-            field(finding, "what")
-        ),
+    let head = |finding: &Value| {
+        let [severity, name, what] = ["severity", "name", "what"].map(|name| field(finding, name));
+        format!("{severity} {name}: {what}")
     };
 
     let (cause, symptoms) = findings.split_first().expect("a chunk is not empty");

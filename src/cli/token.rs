@@ -122,7 +122,9 @@ impl TokenVerb {
 
                     answer(&token)
                 }
-                Self::List { connection, output } => list(&connection.tokens()?.list().await?, output),
+                Self::List { connection, output } => {
+                    list(&connection.reading().tokens()?.list().await?, output)
+                }
                 Self::Replace { connection } => answer(&connection.tokens()?.replace().await?.to_string()),
                 Self::Revoke { token, connection } => {
                     let tokens = connection.tokens()?;

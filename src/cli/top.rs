@@ -5,7 +5,7 @@ use command::failure::Failure;
 use json_tree::Value;
 use netproxy::views::items;
 
-use super::api::ApiFlags;
+use super::connection::ApiFlags;
 use super::member::OutputFormat;
 use super::table::{cell, size, table, time};
 

@@ -5,7 +5,7 @@ use command::failure::Failure;
 use command::progress::ProgressReporter;
 use json_tree::json;
 
-use super::api::ApiFlags;
+use super::connection::ApiFlags;
 use super::member::OutputFormat;
 use super::table::cell;
 

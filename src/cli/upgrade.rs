@@ -51,6 +51,7 @@ impl UpgradeVerb {
     pub(super) fn run(self, progress: &ProgressReporter) -> Result<(), Failure> {
         let (levels, output) = match self {
             Self::Plan { connection, output } => {
+                let connection = connection.reading();
                 return run(async { survey::run(&connection, &connection.api()?, output).await });
             }
             Self::Apply(apply) => return apply.run(progress),
@@ -60,7 +61,7 @@ impl UpgradeVerb {
                 output,
             ),
             Self::Status { connection, output } => (
-                run(async { connection.members()?.feature_levels().await })?,
+                run(async { connection.reading().members()?.feature_levels().await })?,
                 output,
             ),
         };

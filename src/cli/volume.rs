@@ -136,7 +136,9 @@ impl VolumeVerb {
 
                 common.print(&ended).and(ended.result_of_cancel())
             }),
-            Self::Wait { id, common } => run(async {
+            Self::Wait { id, mut common } => run(async {
+                common.connection = common.connection.reading();
+
                 let ended = VolumeSession::new(&common.connection, progress)?
                     .wait(id.as_deref())
                     .await?;

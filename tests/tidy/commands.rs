@@ -58,7 +58,6 @@ fn documents_name_commands_and_flags_of_kontiki_that_exist() {
 fn documents_name_verbs_and_stages_that_exist() {
     let verbs = cases(&read(&root().join("x")), "\"${1:-help}\"");
 
-    // The names of earlier releases work too, but the documents use the present ones.
     let table = read(&root().join("tests/runner/stages.py"));
     let name = expression(r"(?:Stage|Part)\(\s*'([\w-]+)'");
     let names = name.captures_iter(&table).map(|found| found.extract::<1>().1[0]);
@@ -146,11 +145,11 @@ impl Help {
                 .flatten()
         });
 
-        let section = text.split("Commands:\n").nth(1).unwrap_or_default();
+        let sections = text.split("\n\n").filter_map(|section| section.split_once(":\n"));
 
-        let names = section
-            .lines()
-            .take_while(|line| !line.is_empty())
+        let names = sections
+            .filter(|(heading, _)| heading.to_lowercase().ends_with("commands"))
+            .flat_map(|(_, lines)| lines.lines())
             .filter_map(|line| {
                 let name = line.strip_prefix("  ")?.split(' ').next()?;
                 (!name.is_empty() && name != "help").then(|| name.to_owned())

@@ -91,7 +91,7 @@ impl KubeconfigClient {
             })
     }
 
-    /// A client with an authority, a certificate and its key, all in PEM.
+    /// A client with an authority, a certificate and its key, all in PEM. It is for the host of a server, and uses no proxy.
     ///
     /// # Errors
     /// One of them is invalid.
@@ -105,7 +105,9 @@ impl KubeconfigClient {
         });
 
         let file = json_tree::from_value(file).map_err(|error| KubeconfigError::Decode(error.into()))?;
-        Self::of(file, KubeconfigOverrides::default())
+        let mut client = Self::of(file, KubeconfigOverrides::default())?;
+        client.transport = client.transport.with_route(EgressRoute::Direct);
+        Ok(client)
     }
 
     fn of(mut file: Kubeconfig, overrides: KubeconfigOverrides<'_>) -> Result<Self, KubeconfigError> {

@@ -130,7 +130,7 @@ struct ApiServerFlags {
     /// Admission plugins to disable. Without --exact, only ServiceAccount can be.
     #[arg(long, value_delimiter = ',')]
     disable_admission_plugins: Vec<String>,
-    /// The port without TLS, which must be 0.
+    /// The port without TLS, which must be 0. envtest passes it if the help shows it.
     #[arg(long, hide = true, default_value_t = 0)]
     insecure_port: u16,
     #[command(flatten)]

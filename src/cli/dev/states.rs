@@ -6,7 +6,8 @@ use command::output::answer;
 use json_tree::Value;
 use netproxy::views::{items, text};
 
-use crate::cli::api::{ApiFlags, UserClient};
+use crate::cli::api::UserClient;
+use crate::cli::connection::ApiFlags;
 
 const PATH: &str = "/kontiki/v1/dev";
 

@@ -12,7 +12,7 @@ use crate::cli::table::{cell, fitted};
 
 /// Number of changes that are fetched. The table adds as many earlier ones that are not automatic.
 const CHANGES_MAX: usize = 50_000;
-/// The kinds of writers in the order of the table. A server of an earlier version names none.
+/// The kinds of writers in the order of the table.
 const ACTORS: [&str; 3] = ["person", "tool", "component"];
 
 /// The place of the writer's kind, the user and program, whether the object went with another one, and the namespace and object.

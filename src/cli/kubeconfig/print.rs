@@ -7,7 +7,7 @@ use command::failure::{Failure, FailureCode, FailureContext};
 use command::output::answer;
 use command::process::run;
 
-use crate::cli::api::ApiFlags;
+use crate::cli::connection::ApiFlags;
 
 /// The line with the address, in a kubeconfig that Kontiki has written.
 const SERVER: &str = "    server: ";

@@ -74,7 +74,8 @@ struct ClaimRow<'a> {
 type ClaimName = (String, String);
 
 impl VolumeListArgs {
-    pub(in crate::cli) fn run(self) -> Result<(), Failure> {
+    pub(in crate::cli) fn run(mut self) -> Result<(), Failure> {
+        self.connection = self.connection.reading();
         let api = self.connection.api()?;
 
         let within = match self.namespace.as_deref().unwrap_or(api.namespace()) {

@@ -50,7 +50,7 @@ const NAME_INDENT_MAX: usize = 6;
 
 /// What clap appends to the text of a flag.
 static NOTE: LazyLock<Regex> = LazyLock::new(|| {
-    Regex::new(r" ?\[(default|env|possible values): ([^\]]*)\]").expect("a constant expression")
+    Regex::new(r" ?\[(default|env|possible values|alias): ([^\]]*)\]").expect("a constant expression")
 });
 
 /// A possible value that has a text of its own.
@@ -162,7 +162,9 @@ impl Help {
             }
         }
 
-        let (commands, flags): (Vec<_>, Vec<_>) = entries.iter().partition(|entry| entry.0 == "Commands");
+        let (commands, flags): (Vec<_>, Vec<_>) = entries
+            .iter()
+            .partition(|entry| entry.0.to_lowercase().ends_with("commands"));
 
         let help = Self {
             name: name.to_owned(),
@@ -217,6 +219,10 @@ impl Flag {
 
         if let Some(values) = note("possible values") {
             meaning = format!("{meaning} Values: `{}`.", values.replace(", ", "`, `"));
+        }
+
+        if let Some(alias) = note("alias") {
+            meaning = format!("{meaning} The same as `{alias}`.");
         }
 
         Self {

@@ -1,4 +1,4 @@
-//! The URL at which commands on this host reach its server.
+//! The URL and the data directory at which commands on this host reach its server.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -8,6 +8,8 @@ use command::failure::Failure;
 
 use super::files::HostSettings;
 
+/// The data directory of a host that configures none.
+pub const DATA_DIR: &str = "/var/lib/kontiki";
 /// The file in the directory of a server that has the address of its last start, which may come from flags.
 const FILE: &str = "api-address";
 
@@ -23,17 +25,32 @@ pub fn note(dir: &Path, address: SocketAddr) {
     }
 }
 
-/// Reads the settings of the server on this host. Of the variables in the environment, it has only those that decide the URL.
+/// Reads the settings of the server on this host. Of the variables in the environment, it has only those that this module needs.
 ///
 /// # Errors
 /// A configuration file cannot be read or is invalid.
 pub fn settings() -> Result<HostSettings, Failure> {
-    let flags = Command::new("server").args(["bind", "port"].map(|name| Arg::new(name).long(name)));
+    let flags =
+        Command::new("server").args(["bind", "port", "data-dir"].map(|name| Arg::new(name).long(name)));
 
     HostSettings::of_command(
         &flags,
         std::env::var_os("KONTIKI_CONFIG").map(PathBuf::from).as_deref(),
     )
+}
+
+/// The data directory that a flag names, or else that of the settings.
+///
+/// # Errors
+/// The settings are needed, and cannot be read.
+pub fn data_dir(given: Option<&Path>) -> Result<PathBuf, Failure> {
+    if let Some(given) = given {
+        return Ok(given.to_owned());
+    }
+
+    let settings = settings()?;
+    let configured = settings.node.get("data-dir").and_then(|dir| dir.values.first());
+    Ok(configured.map_or(DATA_DIR, String::as_str).into())
 }
 
 /// The URL from the last start of the server with this data directory, or else from the settings.
