@@ -7,8 +7,8 @@ use api_objects::volume_backups::{INTERVAL, interval};
 use kinds::{field, tree};
 use schema::Tree;
 
-pub(super) fn validate(review: &PluginRequest<'_>, object: &Tree, old: Option<&Tree>) -> ApiResult<()> {
-    if !review.is_core("persistentvolumeclaims") || review.operation == AdmissionOperation::Delete {
+pub(super) fn validate(request: &PluginRequest<'_>, object: &Tree, old: Option<&Tree>) -> ApiResult<()> {
+    if !request.is_core("persistentvolumeclaims") || request.operation == AdmissionOperation::Delete {
         return Ok(());
     }
 

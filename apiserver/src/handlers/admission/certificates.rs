@@ -20,41 +20,41 @@ use schema::Tree;
 pub(super) const GROUP: &str = "certificates.k8s.io";
 
 /// Sets the requester and the times of conditions.
-pub(super) fn complete(review: &PluginRequest<'_>, csr: &mut Tree, old: Option<&Tree>) {
-    if !is_request(review) {
+pub(super) fn complete(request: &PluginRequest<'_>, csr: &mut Tree, old: Option<&Tree>) {
+    if !is_request(request) {
         return;
     }
 
-    match (review.operation, review.sub, old) {
-        (AdmissionOperation::Create, _, _) => name_requester(review, csr),
+    match (request.operation, request.sub, old) {
+        (AdmissionOperation::Create, _, _) => name_requester(request, csr),
         (AdmissionOperation::Update, Subresource::Approval | Subresource::Status, Some(old)) => {
-            stamp_conditions(review, csr, old);
+            stamp_conditions(request, csr, old);
         }
         _ => {}
     }
 }
 
 /// Fails unless the writer has the permission for the change.
-pub(super) fn validate(review: &mut PluginRequest<'_>, csr: &Tree, old: Option<&Tree>) -> ApiResult<()> {
-    if !is_request(review) {
+pub(super) fn validate(request: &mut PluginRequest<'_>, csr: &Tree, old: Option<&Tree>) -> ApiResult<()> {
+    if !is_request(request) {
         return Ok(());
     }
 
-    match (review.operation, review.sub, old) {
+    match (request.operation, request.sub, old) {
         (AdmissionOperation::Create, Subresource::None, _) => {
-            review.run(AdmissionPlugin::CertificateSubjectRestriction, |review| {
-                restrict_subject(review, csr)
+            request.run(AdmissionPlugin::CertificateSubjectRestriction, |request| {
+                restrict_subject(request, csr)
             })?;
 
-            restrict_token(review, csr)
+            restrict_token(request, csr)
         }
-        (AdmissionOperation::Update, Subresource::Approval, Some(old)) => review
-            .run(AdmissionPlugin::CertificateApproval, |review| {
-                authorize(review, "approve", old)
+        (AdmissionOperation::Update, Subresource::Approval, Some(old)) => request
+            .run(AdmissionPlugin::CertificateApproval, |request| {
+                authorize(request, "approve", old)
             }),
-        (AdmissionOperation::Update, Subresource::Status, Some(old)) if signs(csr, old) => review
-            .run(AdmissionPlugin::CertificateSigning, |review| {
-                authorize(review, "sign", old)
+        (AdmissionOperation::Update, Subresource::Status, Some(old)) if signs(csr, old) => request
+            .run(AdmissionPlugin::CertificateSigning, |request| {
+                authorize(request, "sign", old)
             }),
         _ => Ok(()),
     }
@@ -67,12 +67,12 @@ fn signs(csr: &Tree, old: &Tree) -> bool {
         .any(|path| !tree::same_at(csr, old, path))
 }
 
-fn is_request(review: &PluginRequest<'_>) -> bool {
-    review.is_on(GROUP, "certificatesigningrequests", review.sub)
+fn is_request(request: &PluginRequest<'_>) -> bool {
+    request.is_on(GROUP, "certificatesigningrequests", request.sub)
 }
 
-fn name_requester(review: &PluginRequest<'_>, csr: &mut Tree) {
-    let user = &review.context.user;
+fn name_requester(request: &PluginRequest<'_>, csr: &mut Tree) {
+    let user = &request.context.user;
 
     let parts = [
         ("username", json!(user.name)),
@@ -96,8 +96,8 @@ fn name_requester(review: &PluginRequest<'_>, csr: &mut Tree) {
 }
 
 /// Sets the times of conditions. A condition keeps the transition time of its status.
-fn stamp_conditions(review: &PluginRequest<'_>, csr: &mut Tree, old: &Tree) {
-    let now = clock::seconds(review.context.now);
+fn stamp_conditions(request: &PluginRequest<'_>, csr: &mut Tree, old: &Tree) {
+    let now = clock::seconds(request.context.now);
 
     let since = |condition: &Tree| {
         let same = |stored: &&Tree| {
@@ -123,89 +123,93 @@ fn stamp_conditions(review: &PluginRequest<'_>, csr: &mut Tree, old: &Tree) {
     }
 }
 
-fn restrict_subject(review: &PluginRequest<'_>, csr: &Tree) -> ApiResult<()> {
+fn restrict_subject(request: &PluginRequest<'_>, csr: &Tree) -> ApiResult<()> {
     if tree::str_at(csr, "spec.signerName") != signers::CLIENT {
         return Ok(());
     }
 
-    let request =
-        request::parse(csr).map_err(|text| refuse(review, csr, format!("failed to parse CSR: {text}")))?;
+    let verified =
+        request::parse(csr).map_err(|text| refuse(request, csr, format!("failed to parse CSR: {text}")))?;
 
-    if request.organizations.iter().any(|group| group == groups::MASTERS) {
+    if verified
+        .organizations
+        .iter()
+        .any(|group| group == groups::MASTERS)
+    {
         let text = format!(
             "use of {} signer with {} group is not allowed",
             signers::CLIENT,
             groups::MASTERS
         );
 
-        return Err(refuse(review, csr, text));
+        return Err(refuse(request, csr, text));
     }
 
     Ok(())
 }
 
 /// Restricts the names of the nodes that join with a token.
-fn restrict_token(review: &mut PluginRequest<'_>, csr: &Tree) -> ApiResult<()> {
+fn restrict_token(request: &mut PluginRequest<'_>, csr: &Tree) -> ApiResult<()> {
     let has_token = TOKEN_GROUPS
         .iter()
-        .any(|group| review.context.user.in_group(group));
+        .any(|group| request.context.user.in_group(group));
 
     if !has_token || tree::str_at(csr, "spec.signerName") != signers::KUBELET_CLIENT {
         return Ok(());
     }
 
-    let request =
-        request::parse(csr).map_err(|text| refuse(review, csr, format!("failed to parse CSR: {text}")))?;
+    let verified =
+        request::parse(csr).map_err(|text| refuse(request, csr, format!("failed to parse CSR: {text}")))?;
 
-    joining::refusal(review, &request).map_or(Ok(()), |text| Err(refuse(review, csr, text)))
+    joining::refusal(request, &verified).map_or(Ok(()), |text| Err(refuse(request, csr, text)))
 }
 
 /// A part of NodeRestriction: a node requests the certificates of nodes for its own name only.
-pub(super) fn restrict_node(review: &PluginRequest<'_>, csr: &Tree, node: &str) -> ApiResult<()> {
-    if !is_request(review)
-        || review.operation != AdmissionOperation::Create
+pub(super) fn restrict_node(request: &PluginRequest<'_>, csr: &Tree, node: &str) -> ApiResult<()> {
+    if !is_request(request)
+        || request.operation != AdmissionOperation::Create
         || ![signers::KUBELET_CLIENT, signers::KUBELET_SERVING]
             .contains(&tree::str_at(csr, "spec.signerName"))
     {
         return Ok(());
     }
 
-    let request =
-        request::parse(csr).map_err(|text| refuse(review, csr, format!("unable to parse csr: {text}")))?;
+    let verified =
+        request::parse(csr).map_err(|text| refuse(request, csr, format!("unable to parse csr: {text}")))?;
 
-    if request.common_name.strip_prefix("system:node:") == Some(node) {
+    if verified.common_name.strip_prefix("system:node:") == Some(node) {
         return Ok(());
     }
 
     Err(refuse(
-        review,
+        request,
         csr,
         format!("can only create a node CSR with CN=system:node:{node}"),
     ))
 }
 
-pub(super) fn refuse(review: &PluginRequest<'_>, csr: &Tree, text: String) -> ApiError {
+pub(super) fn refuse(request: &PluginRequest<'_>, csr: &Tree, text: String) -> ApiError {
     ApiError::forbidden(
-        &review.kind.group_resource,
+        &request.kind.group_resource,
         tree::str_at(csr, "metadata.name"),
         text,
     )
 }
 
-fn authorize(review: &PluginRequest<'_>, verb: &str, csr: &Tree) -> ApiResult<()> {
+fn authorize(request: &PluginRequest<'_>, verb: &str, csr: &Tree) -> ApiResult<()> {
     let signer = tree::str_at(csr, "spec.signerName");
 
-    if may_use(review, verb, signer) {
+    if may_use(request, verb, signer) {
         return Ok(());
     }
 
     let text = format!("user not permitted to {verb} requests with signerName \"{signer}\"");
-    Err(refuse(review, csr, text))
+    Err(refuse(request, csr, text))
 }
 
 /// Whether the writer has the permission for the signer or for all signers of its domain.
-pub(super) fn may_use(review: &PluginRequest<'_>, verb: &str, signer: &str) -> bool {
-    let context = review.context;
+pub(super) fn may_use(request: &PluginRequest<'_>, verb: &str, signer: &str) -> bool {
+    let context = request.context;
     let domain = signer.split('/').next().unwrap_or_default();
     let permissions = context.server.permissions();
 

@@ -10,9 +10,9 @@ use schema::Tree;
 
 const NOT_ALLOWED: &str = "only dynamically provisioned pvc can be resized and the storageclass that provisions the pvc must support resize";
 
-pub(super) fn validate(review: &PluginRequest<'_>, object: &Tree, old: Option<&Tree>) -> ApiResult<()> {
+pub(super) fn validate(request: &PluginRequest<'_>, object: &Tree, old: Option<&Tree>) -> ApiResult<()> {
     let Some(old) = old.filter(|_| {
-        review.is_core("persistentvolumeclaims") && review.operation == AdmissionOperation::Update
+        request.is_core("persistentvolumeclaims") && request.operation == AdmissionOperation::Update
     }) else {
         return Ok(());
     };
@@ -23,22 +23,22 @@ pub(super) fn validate(review: &PluginRequest<'_>, object: &Tree, old: Option<&T
 
     let text = if tree::str_at(old, "status.phase") != "Bound" {
         "Only bound persistent volume claims can be expanded"
-    } else if !allows(review, object, old) {
+    } else if !allows(request, object, old) {
         NOT_ALLOWED
     } else {
         return Ok(());
     };
 
     let name = tree::str_at(object, "metadata.name");
-    Err(ApiError::forbidden(&review.kind.group_resource, name, text))
+    Err(ApiError::forbidden(&request.kind.group_resource, name, text))
 }
 
-fn allows(review: &PluginRequest<'_>, object: &Tree, old: &Tree) -> bool {
+fn allows(request: &PluginRequest<'_>, object: &Tree, old: &Tree) -> bool {
     let class = claims::class(object).filter(|class| !class.is_empty() && claims::class(old) == Some(class));
 
     class
         .and_then(|class| {
-            review
+            request
                 .objects()
                 .get("storage.k8s.io", "storageclasses", "", class)
         })

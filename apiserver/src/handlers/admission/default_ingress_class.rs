@@ -11,9 +11,9 @@ use schema::Tree;
 
 const GROUP: &str = "networking.k8s.io";
 
-pub(super) fn mutate(review: &PluginRequest<'_>, object: &mut Tree) {
-    let applies = review.operation == AdmissionOperation::Create
-        && review.is_on(GROUP, "ingresses", Subresource::None)
+pub(super) fn mutate(request: &PluginRequest<'_>, object: &mut Tree) {
+    let applies = request.operation == AdmissionOperation::Create
+        && request.is_on(GROUP, "ingresses", Subresource::None)
         && tree::at(object, "spec.ingressClassName").is_none()
         && class_annotation(object).is_none();
 
@@ -21,7 +21,7 @@ pub(super) fn mutate(review: &PluginRequest<'_>, object: &mut Tree) {
         return;
     }
 
-    let mut classes = review.objects().all(GROUP, "ingressclasses");
+    let mut classes = request.objects().all(GROUP, "ingressclasses");
     classes.retain(is_default_class);
     let text = |class: &Tree, path: &str| tree::str_at(class, path).to_owned();
 

@@ -7,8 +7,8 @@ use super::{AdmissionOperation, PluginRequest};
 use kinds::core::pod::admission;
 use schema::Tree;
 
-pub(super) fn mutate(review: &PluginRequest<'_>, object: &mut Tree) {
-    if review.is_core("pods") && review.operation != AdmissionOperation::Delete {
-        admission::default_tolerations(object, review.context.server.settings.load().tolerations);
+pub(super) fn mutate(request: &PluginRequest<'_>, object: &mut Tree) {
+    if request.is_core("pods") && request.operation != AdmissionOperation::Delete {
+        admission::default_tolerations(object, request.context.server.settings.load().tolerations);
     }
 }

@@ -19,31 +19,31 @@ const ADMIN_LABEL: &str = "resource.kubernetes.io/admin-access";
 const NODE_NAME: &str = "authentication.kubernetes.io/node-name";
 
 /// Sets the time of new taints.
-pub(super) fn complete(review: &PluginRequest<'_>, object: &mut Tree) {
-    if review.is_on(GROUP, "resourceslices", Subresource::None) {
-        stamp_taints(object, &clock::seconds(review.context.now));
+pub(super) fn complete(request: &PluginRequest<'_>, object: &mut Tree) {
+    if request.is_on(GROUP, "resourceslices", Subresource::None) {
+        stamp_taints(object, &clock::seconds(request.context.now));
     }
 }
 
 /// Fails unless the writer has the permissions for the change.
-pub(super) fn check(review: &PluginRequest<'_>, object: &Tree, old: Option<&Tree>) -> ApiResult<()> {
-    if review.kind.resource.group != GROUP {
+pub(super) fn check(request: &PluginRequest<'_>, object: &Tree, old: Option<&Tree>) -> ApiResult<()> {
+    if request.kind.resource.group != GROUP {
         return Ok(());
     }
 
     let mut errors = Vec::new();
 
-    match (review.operation, review.sub, old) {
+    match (request.operation, request.sub, old) {
         (AdmissionOperation::Create, Subresource::None, _) => {
-            errors.extend(admin_error(review, object, claims::admin_request(object)));
+            errors.extend(admin_error(request, object, claims::admin_request(object)));
         }
         (AdmissionOperation::Update, Subresource::Status, Some(old)) => {
             if claims::admin_result(old).is_none() {
-                errors.extend(admin_error(review, object, claims::admin_result(object)));
+                errors.extend(admin_error(request, object, claims::admin_result(object)));
             }
 
-            errors.extend(binding_error(review, object, old));
-            errors.extend(driver_errors(review, object, old));
+            errors.extend(binding_error(request, object, old));
+            errors.extend(driver_errors(request, object, old));
         }
         _ => {}
     }
@@ -52,7 +52,7 @@ pub(super) fn check(review: &PluginRequest<'_>, object: &Tree, old: Option<&Tree
         return Ok(());
     }
 
-    let (word, group) = review.kind.strategy.error_kind();
+    let (word, group) = request.kind.strategy.error_kind();
 
     Err(ApiError::invalid(
         group,
@@ -63,13 +63,13 @@ pub(super) fn check(review: &PluginRequest<'_>, object: &Tree, old: Option<&Tree
 }
 
 fn admin_error(
-    review: &PluginRequest<'_>,
+    request: &PluginRequest<'_>,
     object: &Tree,
     requested: Option<String>,
 ) -> Option<field::FieldError> {
     let path = requested?;
 
-    let namespace = review
+    let namespace = request
         .objects()
         .core("namespaces", "", tree::str_at(object, "metadata.namespace"));
 
@@ -91,8 +91,8 @@ fn admin_error(
     })
 }
 
-fn forbidden_text(review: &PluginRequest<'_>, attributes: &RequestAttributes) -> Option<String> {
-    let context = review.context;
+fn forbidden_text(request: &PluginRequest<'_>, attributes: &RequestAttributes) -> Option<String> {
+    let context = request.context;
     let permissions = context.server.permissions();
 
     permissions
@@ -102,17 +102,17 @@ fn forbidden_text(review: &PluginRequest<'_>, attributes: &RequestAttributes) ->
         .map(|refusal| refusal.to_string())
 }
 
-fn binding_error(review: &PluginRequest<'_>, object: &Tree, old: &Tree) -> Option<field::FieldError> {
+fn binding_error(request: &PluginRequest<'_>, object: &Tree, old: &Tree) -> Option<field::FieldError> {
     let parts = ["status.allocation", "status.reservedFor"];
 
     if parts.iter().all(|path| tree::same_at(object, old, path)) {
         return None;
     }
 
-    let verb = review.context.info.verb.as_str();
+    let verb = request.context.info.verb.as_str();
     let attributes = RequestAttributes::resource(verb, GROUP, "resourceclaims").subresource("binding");
 
-    forbidden_text(review, &attributes).map(|text| {
+    forbidden_text(request, &attributes).map(|text| {
         let intro =
             "changing status.allocation or status.reservedFor requires resource=\"resourceclaims/binding\"";
 
@@ -124,13 +124,13 @@ fn binding_error(review: &PluginRequest<'_>, object: &Tree, old: &Tree) -> Optio
 }
 
 /// A driver on the node of the claim needs a narrower permission than one that writes for any node.
-fn driver_errors(review: &PluginRequest<'_>, object: &Tree, old: &Tree) -> Vec<field::FieldError> {
+fn driver_errors(request: &PluginRequest<'_>, object: &Tree, old: &Tree) -> Vec<field::FieldError> {
     if tree::at(object, "status.allocation").is_none() {
         return Vec::new();
     }
 
-    let context = review.context;
-    let verb = review.context.info.verb.as_str();
+    let context = request.context;
+    let verb = request.context.info.verb.as_str();
     let node = claims::allocated_node(object);
     let own = context.user.extra.get(NODE_NAME).map_or(&[][..], Vec::as_slice);
 
@@ -155,7 +155,7 @@ fn driver_errors(review: &PluginRequest<'_>, object: &Tree, old: &Tree) -> Vec<f
                     .in_namespace(&context.info.namespace)
                     .named(driver);
 
-                forbidden_text(review, &attributes)
+                forbidden_text(request, &attributes)
             })
             .collect();
 

@@ -25,9 +25,9 @@ struct NodeNameStatus<'a> {
 }
 
 /// Returns why the holder of a token may not send this request.
-pub(super) fn refusal(review: &mut PluginRequest<'_>, request: &VerifiedCsr) -> Option<String> {
-    let context = review.context;
-    let name = request.common_name.strip_prefix("system:node:")?;
+pub(super) fn refusal(request: &mut PluginRequest<'_>, csr: &VerifiedCsr) -> Option<String> {
+    let context = request.context;
+    let name = csr.common_name.strip_prefix("system:node:")?;
 
     let why = match schema::selectors::names::subdomain_problems(name).first() {
         Some(problem) => Some(format!("the name of the node is invalid: {problem}")),
@@ -36,19 +36,19 @@ pub(super) fn refusal(review: &mut PluginRequest<'_>, request: &VerifiedCsr) -> 
                 .annotations
                 .add(vec![(JOINING.to_owned(), name.to_owned())]);
 
-            taken(review, name, request)
+            taken(request, name, csr)
         }
     };
 
     why.inspect(|why| tracing::warn!(token = %context.user.name, %why, "refused a node that asked to join"))
 }
 
-fn taken(review: &mut PluginRequest<'_>, name: &str, request: &VerifiedCsr) -> Option<String> {
-    let objects = review.objects();
+fn taken(request: &mut PluginRequest<'_>, name: &str, csr: &VerifiedCsr) -> Option<String> {
+    let objects = request.objects();
     let key = Key::new("nodes", "", name);
-    let revision = review.view.entry(&key).map(|entry| entry.revision);
+    let revision = request.view.entry(&key).map(|entry| entry.revision);
 
-    review.require(match revision {
+    request.require(match revision {
         Some(revision) => Precondition::AtRevision(key, revision),
         None => Precondition::Absent(key),
     });
@@ -70,7 +70,7 @@ fn taken(review: &mut PluginRequest<'_>, name: &str, request: &VerifiedCsr) -> O
         host_key: node["metadata"]["annotations"][HOST_KEY].as_str(),
     };
 
-    known.refusal(name, &signing::key_id(request))
+    known.refusal(name, &signing::key_id(csr))
 }
 
 fn is_ready(node: &Tree) -> bool {

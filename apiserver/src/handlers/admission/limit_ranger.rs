@@ -11,20 +11,20 @@ use schema::Tree;
 
 const RANGES: &str = "limitranges";
 
-pub(super) fn mutate(review: &PluginRequest<'_>, object: &mut Tree, old: Option<&Tree>) -> ApiResult<()> {
-    if review.kind.resource.plural == "pods" && applies(review, old) {
-        limits::default_pod(object, &ranges(review));
+pub(super) fn mutate(request: &PluginRequest<'_>, object: &mut Tree, old: Option<&Tree>) -> ApiResult<()> {
+    if request.kind.resource.plural == "pods" && applies(request, old) {
+        limits::default_pod(object, &ranges(request));
     }
 
     Ok(())
 }
 
-pub(super) fn validate(review: &PluginRequest<'_>, object: &Tree, old: Option<&Tree>) -> ApiResult<()> {
-    if !applies(review, old) {
+pub(super) fn validate(request: &PluginRequest<'_>, object: &Tree, old: Option<&Tree>) -> ApiResult<()> {
+    if !applies(request, old) {
         return Ok(());
     }
 
-    let check = if review.kind.resource.plural == "pods" {
+    let check = if request.kind.resource.plural == "pods" {
         limits::check_pod
     } else {
         limits::check_claim
@@ -32,15 +32,19 @@ pub(super) fn validate(review: &PluginRequest<'_>, object: &Tree, old: Option<&T
 
     let name = tree::str_at(object, "metadata.name");
 
-    check(object, &ranges(review))
-        .map_err(|text| ApiError::forbidden(&review.kind.group_resource, name, text))
+    check(object, &ranges(request))
+        .map_err(|text| ApiError::forbidden(&request.kind.group_resource, name, text))
 }
 
 /// Applies to new pods, resizes of pods, and new or changed claims, but not to objects that are being deleted.
-fn applies(review: &PluginRequest<'_>, old: Option<&Tree>) -> bool {
-    let is_limited = review.kind.resource.group.is_empty()
+fn applies(request: &PluginRequest<'_>, old: Option<&Tree>) -> bool {
+    let is_limited = request.kind.resource.group.is_empty()
         && matches!(
-            (review.kind.resource.plural.as_str(), review.sub, review.operation),
+            (
+                request.kind.resource.plural.as_str(),
+                request.sub,
+                request.operation
+            ),
             (
                 "pods" | "persistentvolumeclaims",
                 Subresource::None,
@@ -55,12 +59,12 @@ fn applies(review: &PluginRequest<'_>, old: Option<&Tree>) -> bool {
     is_limited && old.is_none_or(|old| tree::at(old, "metadata.deletionTimestamp").is_none())
 }
 
-fn ranges(review: &PluginRequest<'_>) -> Vec<Tree> {
-    let namespace = review.context.info.namespace.as_str();
+fn ranges(request: &PluginRequest<'_>) -> Vec<Tree> {
+    let namespace = request.context.info.namespace.as_str();
 
-    if review.view.count(RANGES, Some(namespace)) == 0 {
+    if request.view.count(RANGES, Some(namespace)) == 0 {
         return Vec::new();
     }
 
-    review.objects().in_namespace("", RANGES, namespace)
+    request.objects().in_namespace("", RANGES, namespace)
 }

@@ -253,8 +253,8 @@ pub(crate) async fn ask_to_mutate(
         // The effects are dropped: the pinned phase runs again on the view that the write is decided on.
         let view = subject.target().cluster.view();
         let mut effects = AdmissionEffects::default();
-        let mut review = PluginRequest::new(context, kind, sub, operation, &view, dry_run, &mut effects);
-        mutate(&mut review, object, old)
+        let mut request = PluginRequest::new(context, kind, sub, operation, &view, dry_run, &mut effects);
+        mutate(&mut request, object, old)
     };
 
     plugins(&mut object)?;
@@ -455,48 +455,52 @@ impl<'a> PluginRequest<'a> {
 }
 
 /// Runs the plugins that change the object, in upstream's order.
-pub(crate) fn mutate(review: &mut PluginRequest<'_>, object: &mut Tree, old: Option<&Tree>) -> ApiResult<()> {
-    review.run(AdmissionPlugin::NamespaceLifecycle, |review| {
-        namespace_lifecycle::admit(review, object)
+pub(crate) fn mutate(
+    request: &mut PluginRequest<'_>,
+    object: &mut Tree,
+    old: Option<&Tree>,
+) -> ApiResult<()> {
+    request.run(AdmissionPlugin::NamespaceLifecycle, |request| {
+        namespace_lifecycle::admit(request, object)
     })?;
 
-    review.run(AdmissionPlugin::LimitRanger, |review| {
-        limit_ranger::mutate(review, object, old)
+    request.run(AdmissionPlugin::LimitRanger, |request| {
+        limit_ranger::mutate(request, object, old)
     })?;
 
-    review.run(AdmissionPlugin::ServiceAccount, |review| {
-        service_account::mutate(review, object)
+    request.run(AdmissionPlugin::ServiceAccount, |request| {
+        service_account::mutate(request, object)
     })?;
 
-    review.run(AdmissionPlugin::NodeRestriction, |review| {
-        node_restriction::admit(review, object, old)
+    request.run(AdmissionPlugin::NodeRestriction, |request| {
+        node_restriction::admit(request, object, old)
     })?;
 
-    review.change(AdmissionPlugin::TaintNodesByCondition, |review| {
-        taint_nodes::mutate(review, object)
+    request.change(AdmissionPlugin::TaintNodesByCondition, |request| {
+        taint_nodes::mutate(request, object)
     });
 
-    review.change(AdmissionPlugin::AlwaysPullImages, |review| {
-        optional::pull_always(review, object, old)
+    request.change(AdmissionPlugin::AlwaysPullImages, |request| {
+        optional::pull_always(request, object, old)
     });
 
-    review.run(AdmissionPlugin::Priority, |review| {
-        priority::mutate(review, object, old)
+    request.run(AdmissionPlugin::Priority, |request| {
+        priority::mutate(request, object, old)
     })?;
 
-    review.change(AdmissionPlugin::DefaultTolerationSeconds, |review| {
-        default_tolerations::mutate(review, object)
+    request.change(AdmissionPlugin::DefaultTolerationSeconds, |request| {
+        default_tolerations::mutate(request, object)
     });
 
-    review.change(AdmissionPlugin::ExtendedResourceToleration, |review| {
-        optional::tolerate_resources(review, object)
+    request.change(AdmissionPlugin::ExtendedResourceToleration, |request| {
+        optional::tolerate_resources(request, object)
     });
 
-    review.change(AdmissionPlugin::DefaultIngressClass, |review| {
-        default_ingress_class::mutate(review, object)
+    request.change(AdmissionPlugin::DefaultIngressClass, |request| {
+        default_ingress_class::mutate(request, object)
     });
 
-    let is_pod_group = review.is_on("scheduling.k8s.io", "podgroups", Subresource::None);
+    let is_pod_group = request.is_on("scheduling.k8s.io", "podgroups", Subresource::None);
 
     let protection = if is_pod_group {
         AdmissionPlugin::PodGroupProtection
@@ -504,137 +508,137 @@ pub(crate) fn mutate(review: &mut PluginRequest<'_>, object: &mut Tree, old: Opt
         AdmissionPlugin::StorageObjectInUseProtection
     };
 
-    review.change(protection, |review| storage_protection::mutate(review, object));
+    request.change(protection, |request| storage_protection::mutate(request, object));
 
-    review.run(AdmissionPlugin::RuntimeClass, |review| {
-        runtime_class::mutate(review, object)
+    request.run(AdmissionPlugin::RuntimeClass, |request| {
+        runtime_class::mutate(request, object)
     })?;
 
-    review.change(AdmissionPlugin::DefaultStorageClass, |review| {
-        storage_class::mutate(review, object)
+    request.change(AdmissionPlugin::DefaultStorageClass, |request| {
+        storage_class::mutate(request, object)
     });
 
-    review.change(AdmissionPlugin::PodTopologyLabels, |review| {
-        topology_labels::mutate(review, object)
+    request.change(AdmissionPlugin::PodTopologyLabels, |request| {
+        topology_labels::mutate(request, object)
     });
 
-    key_secrets::mutate(review, object);
-    rehearsal::mutate(review, object, old);
+    key_secrets::mutate(request, object);
+    rehearsal::mutate(request, object, old);
     Ok(())
 }
 
 /// Sets fields that depend on the cluster or the request: addresses and ports, the requester, times. Runs after the strategy
 /// has prepared the object.
 pub(crate) fn allocate(
-    review: &mut PluginRequest<'_>,
+    request: &mut PluginRequest<'_>,
     object: &mut Tree,
     old: Option<&Tree>,
 ) -> ApiResult<()> {
-    certificates::complete(review, object, old);
-    device_claims::complete(review, object);
-    device_claims::check(review, object, old)?;
-    service_allocation::allocate(review, object, old)
+    certificates::complete(request, object, old);
+    device_claims::complete(request, object);
+    device_claims::check(request, object, old)?;
+    service_allocation::allocate(request, object, old)
 }
 
 /// Releases addresses before an object is deleted.
-pub(crate) fn release(review: &mut PluginRequest<'_>, old: &Tree) {
-    service_addresses::release(review, None, old);
+pub(crate) fn release(request: &mut PluginRequest<'_>, old: &Tree) {
+    service_addresses::release(request, None, old);
 }
 
 /// Plugins that accept or refuse the object, after the strategy has validated it.
-pub(crate) fn validate(review: &mut PluginRequest<'_>, object: &Tree, old: Option<&Tree>) -> ApiResult<()> {
+pub(crate) fn validate(request: &mut PluginRequest<'_>, object: &Tree, old: Option<&Tree>) -> ApiResult<()> {
     // These two plugins run in `mutate`, which a deletion skips.
-    if review.operation == AdmissionOperation::Delete {
-        review.run(AdmissionPlugin::NamespaceLifecycle, |review| {
-            namespace_lifecycle::admit(review, object)
+    if request.operation == AdmissionOperation::Delete {
+        request.run(AdmissionPlugin::NamespaceLifecycle, |request| {
+            namespace_lifecycle::admit(request, object)
         })?;
 
-        review.run(AdmissionPlugin::NodeRestriction, |review| {
-            node_restriction::admit(review, object, old)
+        request.run(AdmissionPlugin::NodeRestriction, |request| {
+            node_restriction::admit(request, object, old)
         })?;
     }
 
-    let server_options = &review.context.server.config.server_options;
+    let server_options = &request.context.server.config.server_options;
 
     if !server_options.allows_privileged {
-        optional::refuse_privileged(review, object)?;
+        optional::refuse_privileged(request, object)?;
     }
 
-    review.run(AdmissionPlugin::LimitPodHardAntiAffinityTopology, |review| {
-        optional::limit_anti_affinity(review, object)
+    request.run(AdmissionPlugin::LimitPodHardAntiAffinityTopology, |request| {
+        optional::limit_anti_affinity(request, object)
     })?;
 
-    review.run(AdmissionPlugin::LimitRanger, |review| {
-        limit_ranger::validate(review, object, old)
+    request.run(AdmissionPlugin::LimitRanger, |request| {
+        limit_ranger::validate(request, object, old)
     })?;
 
-    review.run(AdmissionPlugin::PodSecurity, |review| {
-        pod_security::validate(review, object, old)
+    request.run(AdmissionPlugin::PodSecurity, |request| {
+        pod_security::validate(request, object, old)
     })?;
 
-    review.run(AdmissionPlugin::Priority, |review| {
-        priority::validate(review, object)
+    request.run(AdmissionPlugin::Priority, |request| {
+        priority::validate(request, object)
     })?;
 
-    review.run(AdmissionPlugin::OwnerReferencesPermissionEnforcement, |review| {
-        owner_permissions::validate(review, object, old)
+    request.run(AdmissionPlugin::OwnerReferencesPermissionEnforcement, |request| {
+        owner_permissions::validate(request, object, old)
     })?;
 
-    review.run(AdmissionPlugin::PersistentVolumeClaimResize, |review| {
-        claim_resize::validate(review, object, old)
+    request.run(AdmissionPlugin::PersistentVolumeClaimResize, |request| {
+        claim_resize::validate(request, object, old)
     })?;
 
-    review.run(AdmissionPlugin::RuntimeClass, |review| {
-        runtime_class::validate(review, object)
+    request.run(AdmissionPlugin::RuntimeClass, |request| {
+        runtime_class::validate(request, object)
     })?;
 
-    review.run(AdmissionPlugin::PodGroupWorkloadExists, |review| {
-        pod_group::validate(review, object)
+    request.run(AdmissionPlugin::PodGroupWorkloadExists, |request| {
+        pod_group::validate(request, object)
     })?;
 
-    review.run(AdmissionPlugin::NodeDeclaredFeatureValidator, |review| {
-        node_features::validate(review, object, old)
+    request.run(AdmissionPlugin::NodeDeclaredFeatureValidator, |request| {
+        node_features::validate(request, object, old)
     })?;
 
-    review.run(AdmissionPlugin::PodResizeValidator, |review| {
-        pod_resize::validate(review, object, old)
+    request.run(AdmissionPlugin::PodResizeValidator, |request| {
+        pod_resize::validate(request, object, old)
     })?;
 
-    certificates::validate(review, object, old)?;
+    certificates::validate(request, object, old)?;
 
-    review.run(AdmissionPlugin::ClusterTrustBundleAttest, |review| {
-        pod_certificates::attest(review, object, old)
+    request.run(AdmissionPlugin::ClusterTrustBundleAttest, |request| {
+        pod_certificates::attest(request, object, old)
     })?;
 
-    pod_certificates::validate_answer(review, object, old)?;
+    pod_certificates::validate_answer(request, object, old)?;
 
-    review.run(AdmissionPlugin::DenyServiceExternalIPs, |review| {
-        optional::deny_external_ips(review, object, old)
+    request.run(AdmissionPlugin::DenyServiceExternalIPs, |request| {
+        optional::deny_external_ips(request, object, old)
     })?;
 
-    review.run(AdmissionPlugin::NodeRestriction, |review| {
-        node_claims::validate(review, object, old)
+    request.run(AdmissionPlugin::NodeRestriction, |request| {
+        node_claims::validate(request, object, old)
     })?;
 
-    role_escalation::validate(review, object, old)?;
-    policy::validate_params(review, object, old)?;
+    role_escalation::validate(request, object, old)?;
+    policy::validate_params(request, object, old)?;
 
     // The remaining checks are Kontiki's own, and a standalone server behaves like upstream's.
     if server_options.is_standalone() {
         return Ok(());
     }
 
-    backup_interval::validate(review, object, old)?;
-    server_records::validate(review, object, old)?;
-    rehearsal::validate(review, object, old)?;
-    settings::validate(review, object, old)
+    backup_interval::validate(request, object, old)?;
+    server_records::validate(request, object, old)?;
+    rehearsal::validate(request, object, old)?;
+    settings::validate(request, object, old)
 }
 
 /// Adds the usage of a create or an update to the quotas. The caller reports a refusal after [`ask_to_validate`], because
 /// quotas are the last of upstream's plugins.
-pub(crate) fn charge(review: &mut PluginRequest<'_>, object: &Tree, old: Option<&Tree>) -> ApiResult<()> {
-    review.run(AdmissionPlugin::ResourceQuota, |review| {
-        resource_quota::validate(review, object, old)
+pub(crate) fn charge(request: &mut PluginRequest<'_>, object: &Tree, old: Option<&Tree>) -> ApiResult<()> {
+    request.run(AdmissionPlugin::ResourceQuota, |request| {
+        resource_quota::validate(request, object, old)
     })
 }
 

@@ -20,15 +20,15 @@ const ACTIVE: &str = "Active";
 /// Namespaces that cannot be deleted.
 const PROTECTED: [&str; 3] = ["default", "kube-public", "kube-system"];
 
-pub(super) fn admit(review: &mut PluginRequest<'_>, object: &Tree) -> ApiResult<()> {
-    let info = &review.context.info;
+pub(super) fn admit(request: &mut PluginRequest<'_>, object: &Tree) -> ApiResult<()> {
+    let info = &request.context.info;
 
-    if review.is_core("namespaces") {
+    if request.is_core("namespaces") {
         let name = &info.path_name;
 
-        if review.operation == AdmissionOperation::Delete && PROTECTED.contains(&name.as_str()) {
+        if request.operation == AdmissionOperation::Delete && PROTECTED.contains(&name.as_str()) {
             return Err(ApiError::forbidden(
-                &review.kind.group_resource,
+                &request.kind.group_resource,
                 name,
                 "this namespace may not be deleted",
             ));
@@ -37,27 +37,27 @@ pub(super) fn admit(review: &mut PluginRequest<'_>, object: &Tree) -> ApiResult<
         return Ok(());
     }
 
-    if !review.kind.resource.namespaced
-        || review.operation != AdmissionOperation::Create
-        || !review.kind.is_stored()
+    if !request.kind.resource.namespaced
+        || request.operation != AdmissionOperation::Create
+        || !request.kind.is_stored()
     {
         return Ok(());
     }
 
     let namespace = info.namespace.as_str();
-    let StoredObjectView { codec, view, .. } = review.objects();
+    let StoredObjectView { codec, view, .. } = request.objects();
 
     let stored = view
         .find("namespaces", "", namespace)
         .ok_or_else(|| ApiError::not_found(&GroupResource::new("", "namespaces"), namespace))?;
 
     if is_in_phase(&stored.object, "Terminating") || codec.deleted_version(stored)?.is_some() {
-        return Err(terminating(review.kind, object, namespace));
+        return Err(terminating(request.kind, object, namespace));
     }
 
     let key = stored.object.key.clone();
     let (name, value) = active(&stored.object);
-    review.require(Precondition::Attribute { key, name, value });
+    request.require(Precondition::Attribute { key, name, value });
     Ok(())
 }
 

@@ -16,27 +16,27 @@ const WIREGUARD_KEY: &str = "kontiki.local/wireguard-key";
 const PREFIX_V4: u8 = 24;
 const PREFIX_V6: u8 = 64;
 
-pub(super) fn validate(review: &PluginRequest<'_>, node: &Tree, old: Option<&Tree>) -> ApiResult<()> {
-    if !review.is_on("", "nodes", review.sub) {
+pub(super) fn validate(request: &PluginRequest<'_>, node: &Tree, old: Option<&Tree>) -> ApiResult<()> {
+    if !request.is_on("", "nodes", request.sub) {
         return Ok(());
     }
 
-    let Some(name) = access::node::identity(&review.context.user) else {
+    let Some(name) = access::node::identity(&request.context.user) else {
         return Ok(());
     };
 
     let old = old.unwrap_or(&Tree::Null);
 
-    match foreign_range(review, node, old).or_else(|| foreign_key(review, node, old)) {
+    match foreign_range(request, node, old).or_else(|| foreign_key(request, node, old)) {
         None => Ok(()),
         Some(why) => {
             let text = format!("node {} is not allowed to use {why}", quote(name));
-            Err(ApiError::forbidden(&review.kind.group_resource, name, text))
+            Err(ApiError::forbidden(&request.kind.group_resource, name, text))
         }
     }
 }
 
-fn foreign_range(review: &PluginRequest<'_>, node: &Tree, old: &Tree) -> Option<String> {
+fn foreign_range(request: &PluginRequest<'_>, node: &Tree, old: &Tree) -> Option<String> {
     let wanted = ranges(node);
 
     if wanted.is_empty() || wanted == ranges(old) {
@@ -63,7 +63,7 @@ fn foreign_range(review: &PluginRequest<'_>, node: &Tree, old: &Tree) -> Option<
         ));
     }
 
-    let objects = review.objects();
+    let objects = request.objects();
     let services = objects.all("networking.k8s.io", "servicecidrs");
     let nodes = objects.all("", "nodes");
 
@@ -89,10 +89,10 @@ fn foreign_range(review: &PluginRequest<'_>, node: &Tree, old: &Tree) -> Option<
 }
 
 /// WireGuard identifies a peer by its key, so a copy would redirect the packets for the node that has the key.
-fn foreign_key(review: &PluginRequest<'_>, node: &Tree, old: &Tree) -> Option<String> {
+fn foreign_key(request: &PluginRequest<'_>, node: &Tree, old: &Tree) -> Option<String> {
     let wanted = key(node).filter(|wanted| !wanted.is_empty() && key(old) != Some(wanted))?;
     let is_mentioned = |json: &[u8]| std::str::from_utf8(json).is_ok_and(|json| json.contains(wanted));
-    let nodes = review.objects().core_where("nodes", "", is_mentioned);
+    let nodes = request.objects().core_where("nodes", "", is_mentioned);
 
     let owner = tree::str_at(
         nodes.iter().find(|other| key(other) == Some(wanted))?,

@@ -8,9 +8,9 @@ use kinds::core::pod::node_fit;
 use kinds::{Subresource, tree};
 use schema::Tree;
 
-pub(super) fn validate(review: &PluginRequest<'_>, pod: &Tree, old: Option<&Tree>) -> ApiResult<()> {
+pub(super) fn validate(request: &PluginRequest<'_>, pod: &Tree, old: Option<&Tree>) -> ApiResult<()> {
     let resizes =
-        review.is_on("", "pods", Subresource::Resize) && review.operation == AdmissionOperation::Update;
+        request.is_on("", "pods", Subresource::Resize) && request.operation == AdmissionOperation::Update;
 
     let Some(old) = old.filter(|_| resizes) else {
         return Ok(());
@@ -19,7 +19,7 @@ pub(super) fn validate(review: &PluginRequest<'_>, pod: &Tree, old: Option<&Tree
     let name = tree::str_at(pod, "spec.nodeName");
 
     // The plugin for resizes refuses a pod whose node is missing.
-    let Some(node) = review.objects().core("nodes", "", name) else {
+    let Some(node) = request.objects().core("nodes", "", name) else {
         return Ok(());
     };
 
@@ -32,7 +32,7 @@ pub(super) fn validate(review: &PluginRequest<'_>, pod: &Tree, old: Option<&Tree
     let text = format!("pod update requires features {missing} which are not available on node {name:?}");
 
     Err(ApiError::forbidden(
-        &review.kind.group_resource,
+        &request.kind.group_resource,
         tree::str_at(pod, "metadata.name"),
         text,
     ))

@@ -17,8 +17,8 @@ const ALWAYS: &str = "Always";
 const HOSTNAME: &str = "kubernetes.io/hostname";
 
 /// AlwaysPullImages: a pod with a new image pulls all of its images. Webhooks run before, so they cannot undo that.
-pub(super) fn pull_always(review: &PluginRequest<'_>, pod: &mut Tree, old: Option<&Tree>) {
-    if !writes(review, "pods") || old.is_some_and(|old| images(pod).is_subset(&images(old))) {
+pub(super) fn pull_always(request: &PluginRequest<'_>, pod: &mut Tree, old: Option<&Tree>) {
+    if !writes(request, "pods") || old.is_some_and(|old| images(pod).is_subset(&images(old))) {
         return;
     }
 
@@ -37,8 +37,8 @@ pub(super) fn pull_always(review: &PluginRequest<'_>, pod: &mut Tree, old: Optio
 }
 
 /// ExtendedResourceToleration: a pod tolerates the taints that are named like the extended resources that it requests.
-pub(super) fn tolerate_resources(review: &PluginRequest<'_>, pod: &mut Tree) {
-    if !writes(review, "pods") {
+pub(super) fn tolerate_resources(request: &PluginRequest<'_>, pod: &mut Tree) {
+    if !writes(request, "pods") {
         return;
     }
 
@@ -71,7 +71,7 @@ pub(super) fn tolerate_resources(review: &PluginRequest<'_>, pod: &mut Tree) {
 }
 
 /// LimitPodHardAntiAffinityTopology: a pod can keep others only from its own node.
-pub(super) fn limit_anti_affinity(review: &PluginRequest<'_>, pod: &Tree) -> ApiResult<()> {
+pub(super) fn limit_anti_affinity(request: &PluginRequest<'_>, pod: &Tree) -> ApiResult<()> {
     const TERMS: &str = "spec.affinity.podAntiAffinity.requiredDuringSchedulingIgnoredDuringExecution";
 
     let mut keys = tree::list_at(pod, TERMS)
@@ -80,7 +80,7 @@ pub(super) fn limit_anti_affinity(review: &PluginRequest<'_>, pod: &Tree) -> Api
 
     match keys
         .find(|key| *key != HOSTNAME)
-        .filter(|_| writes(review, "pods"))
+        .filter(|_| writes(request, "pods"))
     {
         None => Ok(()),
         Some(key) => {
@@ -88,14 +88,14 @@ pub(super) fn limit_anti_affinity(review: &PluginRequest<'_>, pod: &Tree) -> Api
                 "affinity.PodAntiAffinity.RequiredDuringScheduling has TopologyKey {key} but only key {HOSTNAME} is allowed"
             );
 
-            Err(forbidden(review, pod, text))
+            Err(forbidden(request, pod, text))
         }
     }
 }
 
 /// DenyServiceExternalIPs: a Service keeps its external addresses, and gets no new ones.
 pub(super) fn deny_external_ips(
-    review: &PluginRequest<'_>,
+    request: &PluginRequest<'_>,
     service: &Tree,
     old: Option<&Tree>,
 ) -> ApiResult<()> {
@@ -109,9 +109,9 @@ pub(super) fn deny_external_ips(
             .any(|ip| !before.contains(ip))
     };
 
-    if writes(review, "services") && adds() {
+    if writes(request, "services") && adds() {
         return Err(forbidden(
-            review,
+            request,
             service,
             "Use of external IPs is denied by admission control".into(),
         ));
@@ -121,8 +121,8 @@ pub(super) fn deny_external_ips(
 }
 
 /// Refuses privileged containers in pods and in templates, as upstream's validation does without `--allow-privileged`.
-pub(super) fn refuse_privileged(review: &PluginRequest<'_>, object: &Tree) -> ApiResult<()> {
-    let resource = &review.kind.resource;
+pub(super) fn refuse_privileged(request: &PluginRequest<'_>, object: &Tree) -> ApiResult<()> {
+    let resource = &request.kind.resource;
 
     let place = match (resource.group.as_str(), resource.plural.as_str()) {
         ("", "pods") => "spec",
@@ -132,7 +132,7 @@ pub(super) fn refuse_privileged(review: &PluginRequest<'_>, object: &Tree) -> Ap
         _ => return Ok(()),
     };
 
-    let Some(spec) = tree::at(object, place).filter(|_| review.sub != kinds::Subresource::Status) else {
+    let Some(spec) = tree::at(object, place).filter(|_| request.sub != kinds::Subresource::Status) else {
         return Ok(());
     };
 
@@ -166,10 +166,10 @@ pub(super) fn refuse_privileged(review: &PluginRequest<'_>, object: &Tree) -> Ap
 }
 
 /// Whether an object of this core resource is created or updated.
-fn writes(review: &PluginRequest<'_>, plural: &str) -> bool {
-    review.is_core(plural)
+fn writes(request: &PluginRequest<'_>, plural: &str) -> bool {
+    request.is_core(plural)
         && matches!(
-            review.operation,
+            request.operation,
             AdmissionOperation::Create | AdmissionOperation::Update
         )
 }
@@ -184,9 +184,9 @@ fn images(pod: &Tree) -> BTreeSet<&str> {
         .collect()
 }
 
-fn forbidden(review: &PluginRequest<'_>, object: &Tree, text: String) -> ApiError {
+fn forbidden(request: &PluginRequest<'_>, object: &Tree, text: String) -> ApiError {
     ApiError::forbidden(
-        &review.kind.group_resource,
+        &request.kind.group_resource,
         tree::str_at(object, "metadata.name"),
         text,
     )

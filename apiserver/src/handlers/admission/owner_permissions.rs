@@ -11,21 +11,21 @@ use schema::Tree;
 
 const OWNERS: &str = "metadata.ownerReferences";
 
-pub(super) fn validate(review: &PluginRequest<'_>, object: &Tree, old: Option<&Tree>) -> ApiResult<()> {
+pub(super) fn validate(request: &PluginRequest<'_>, object: &Tree, old: Option<&Tree>) -> ApiResult<()> {
     let before = old.map_or(&[][..], |old| tree::list_at(old, OWNERS));
     let owners = tree::list_at(object, OWNERS);
 
     // The status of a pod cannot change its owners.
-    if review.operation == AdmissionOperation::Delete
-        || review.is_on("", "pods", Subresource::Status)
+    if request.operation == AdmissionOperation::Delete
+        || request.is_on("", "pods", Subresource::Status)
         || owners == before
     {
         return Ok(());
     }
 
-    let context = review.context;
+    let context = request.context;
     let name = tree::str_at(object, "metadata.name");
-    let refuse = |text: String| ApiError::forbidden(&review.kind.group_resource, name, text);
+    let refuse = |text: String| ApiError::forbidden(&request.kind.group_resource, name, text);
     let permissions = context.server.permissions();
 
     let demand = |attributes: RequestAttributes, text: &str| {
@@ -42,11 +42,11 @@ pub(super) fn validate(review: &PluginRequest<'_>, object: &Tree, old: Option<&T
         )))
     };
 
-    let resource = &review.kind.resource;
+    let resource = &request.kind.resource;
 
-    if review.operation != AdmissionOperation::Create {
+    if request.operation != AdmissionOperation::Create {
         let deletion = RequestAttributes::resource("delete", &resource.group, &resource.plural)
-            .subresource(review.sub.as_str())
+            .subresource(request.sub.as_str())
             .in_namespace(if resource.namespaced {
                 context.namespace()
             } else {

@@ -21,9 +21,9 @@ const SIGNER: &str = "spec.signerName";
 const SKEW_MAX: SignedDuration = SignedDuration::from_mins(5);
 
 /// The plugin ClusterTrustBundleAttest.
-pub(super) fn attest(review: &PluginRequest<'_>, bundle: &Tree, old: Option<&Tree>) -> ApiResult<()> {
-    if !review.is_on(GROUP, "clustertrustbundles", Subresource::None)
-        || review.operation == AdmissionOperation::Delete
+pub(super) fn attest(request: &PluginRequest<'_>, bundle: &Tree, old: Option<&Tree>) -> ApiResult<()> {
+    if !request.is_on(GROUP, "clustertrustbundles", Subresource::None)
+        || request.operation == AdmissionOperation::Delete
     {
         return Ok(());
     }
@@ -32,13 +32,13 @@ pub(super) fn attest(review: &PluginRequest<'_>, bundle: &Tree, old: Option<&Tre
 
     if signer.is_empty()
         || old.is_some_and(|old| changes_only_collection(bundle, old))
-        || may_use(review, "attest", signer)
+        || may_use(request, "attest", signer)
     {
         return Ok(());
     }
 
     Err(refuse(
-        review,
+        request,
         bundle,
         format!("user not permitted to attest for signerName {signer:?}"),
     ))
@@ -46,21 +46,21 @@ pub(super) fn attest(review: &PluginRequest<'_>, bundle: &Tree, old: Option<&Tre
 
 /// The rules for the status of a request that need the user and the clock.
 pub(super) fn validate_answer(
-    review: &PluginRequest<'_>,
-    request: &Tree,
+    request: &PluginRequest<'_>,
+    wanted: &Tree,
     old: Option<&Tree>,
 ) -> ApiResult<()> {
     const START: &str = "status.notBefore";
 
-    if !review.is_on(GROUP, REQUESTS, Subresource::Status)
-        || old.is_some_and(|old| same_at(request, old, "status"))
+    if !request.is_on(GROUP, REQUESTS, Subresource::Status)
+        || old.is_some_and(|old| same_at(wanted, old, "status"))
     {
         return Ok(());
     }
 
-    let context = review.context;
-    let start = str_at(request, START);
-    let signer = str_at(request, SIGNER);
+    let context = request.context;
+    let start = str_at(wanted, START);
+    let signer = str_at(wanted, SIGNER);
 
     let error = if start
         .parse()
@@ -71,7 +71,7 @@ pub(super) fn validate_answer(
             start,
             "must be set to within 5 minutes of kube-apiserver's current time",
         )
-    } else if !may_use(review, "sign", signer) {
+    } else if !may_use(request, "sign", signer) {
         let text = format!(
             "User {:?} is not permitted to \"sign\" for signer {signer:?}",
             context.user.name
@@ -84,15 +84,15 @@ pub(super) fn validate_answer(
 
     Err(ApiError::invalid(
         GROUP,
-        &review.kind.resource.kind,
-        str_at(request, "metadata.name"),
+        &request.kind.resource.kind,
+        str_at(wanted, "metadata.name"),
         &[error],
     ))
 }
 
 /// A part of NodeRestriction: a node requests only the certificates that its own pods mount.
-pub(super) fn restrict_node(review: &PluginRequest<'_>, request: &Tree, node: &str) -> ApiResult<()> {
-    if !review.is_on(GROUP, REQUESTS, review.sub) {
+pub(super) fn restrict_node(request: &PluginRequest<'_>, wanted: &Tree, node: &str) -> ApiResult<()> {
+    if !request.is_on(GROUP, REQUESTS, request.sub) {
         return Ok(());
     }
 
@@ -100,17 +100,17 @@ pub(super) fn restrict_node(review: &PluginRequest<'_>, request: &Tree, node: &s
         if holds {
             Ok(())
         } else {
-            Err(refuse(review, request, why.to_owned()))
+            Err(refuse(request, wanted, why.to_owned()))
         }
     };
 
-    let spec = &request["spec"];
-    let namespace = review.context.namespace();
+    let spec = &wanted["spec"];
+    let namespace = request.context.namespace();
 
     let stored = |plural: &'static str, namespace: &str, field: &str| -> ApiResult<Tree> {
         let name = str_at(spec, &format!("{field}Name"));
         let uid = str_at(spec, &format!("{field}UID"));
-        let object = review.objects().core(plural, namespace, name);
+        let object = request.objects().core(plural, namespace, name);
         let object = object.ok_or_else(|| ApiError::not_found(&GroupResource::new("", plural), name))?;
 
         require(
@@ -122,7 +122,7 @@ pub(super) fn restrict_node(review: &PluginRequest<'_>, request: &Tree, node: &s
     };
 
     require(
-        review.operation == AdmissionOperation::Create,
+        request.operation == AdmissionOperation::Create,
         "a node can only create requests",
     )?;
 
@@ -147,12 +147,12 @@ pub(super) fn restrict_node(review: &PluginRequest<'_>, request: &Tree, node: &s
     )?;
 
     require(
-        same_at(&pod, request, "spec.serviceAccountName"),
+        same_at(&pod, wanted, "spec.serviceAccountName"),
         "the pod has another service account",
     )?;
 
     stored("serviceaccounts", namespace, "serviceAccount")?;
-    let signer = str_at(request, SIGNER);
+    let signer = str_at(wanted, SIGNER);
 
     let mut sources = list_at(&pod, "spec.volumes")
         .iter()
@@ -167,7 +167,7 @@ pub(super) fn restrict_node(review: &PluginRequest<'_>, request: &Tree, node: &s
             &signer.replace('/', ":"),
         );
 
-        review
+        request
             .context
             .check(
                 &right

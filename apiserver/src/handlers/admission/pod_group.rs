@@ -9,8 +9,9 @@ use schema::Tree;
 
 const GROUP: &str = "scheduling.k8s.io";
 
-pub(super) fn validate(review: &PluginRequest<'_>, object: &Tree) -> ApiResult<()> {
-    if review.operation != AdmissionOperation::Create || !review.is_on(GROUP, "podgroups", Subresource::None)
+pub(super) fn validate(request: &PluginRequest<'_>, object: &Tree) -> ApiResult<()> {
+    if request.operation != AdmissionOperation::Create
+        || !request.is_on(GROUP, "podgroups", Subresource::None)
     {
         return Ok(());
     }
@@ -21,12 +22,12 @@ pub(super) fn validate(review: &PluginRequest<'_>, object: &Tree) -> ApiResult<(
 
     let [name, template] = ["workloadName", "podGroupTemplateName"].map(|path| tree::str_at(reference, path));
 
-    let kind = review
+    let kind = request
         .context
         .catalog
-        .find(GROUP, &review.kind.resource.version, "workloads");
+        .find(GROUP, &request.kind.resource.version, "workloads");
 
-    let workload = kind.and_then(|kind| review.objects().of_kind(kind, review.context.namespace(), name));
+    let workload = kind.and_then(|kind| request.objects().of_kind(kind, request.context.namespace(), name));
 
     let has_template = |workload| {
         tree::list_at(workload, "spec.podGroupTemplates")
@@ -46,7 +47,7 @@ pub(super) fn validate(review: &PluginRequest<'_>, object: &Tree) -> ApiResult<(
     let name = tree::str_at(object, "metadata.name");
 
     Err(ApiError::forbidden(
-        &review.kind.group_resource,
+        &request.kind.group_resource,
         name,
         format!("PodGroup rejected: {why}"),
     ))

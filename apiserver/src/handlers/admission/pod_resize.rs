@@ -8,8 +8,8 @@ use kinds::core::pod::node_fit;
 use kinds::{Subresource, tree};
 use schema::Tree;
 
-pub(super) fn validate(review: &PluginRequest<'_>, pod: &Tree, old: Option<&Tree>) -> ApiResult<()> {
-    if review.sub != Subresource::Resize || review.operation != AdmissionOperation::Update {
+pub(super) fn validate(request: &PluginRequest<'_>, pod: &Tree, old: Option<&Tree>) -> ApiResult<()> {
+    if request.sub != Subresource::Resize || request.operation != AdmissionOperation::Update {
         return Ok(());
     }
 
@@ -23,9 +23,9 @@ pub(super) fn validate(review: &PluginRequest<'_>, pod: &Tree, old: Option<&Tree
         return Ok(());
     }
 
-    let resource = &review.kind.group_resource;
+    let resource = &request.kind.group_resource;
     let name = tree::str_at(pod, "metadata.name");
-    let node = review.objects().core("nodes", "", node_name);
+    let node = request.objects().core("nodes", "", node_name);
 
     let node =
         node.ok_or_else(|| ApiError::forbidden(resource, name, format!("node {node_name:?} not found")))?;

@@ -19,24 +19,24 @@ use std::collections::{BTreeMap, HashSet};
 /// Number of pods that are checked when a namespace becomes stricter, as upstream.
 const PODS_MAX: usize = 3000;
 
-pub(super) fn validate(review: &PluginRequest<'_>, object: &Tree, old: Option<&Tree>) -> ApiResult<()> {
-    if review.operation == AdmissionOperation::Delete {
+pub(super) fn validate(request: &PluginRequest<'_>, object: &Tree, old: Option<&Tree>) -> ApiResult<()> {
+    if request.operation == AdmissionOperation::Delete {
         return Ok(());
     }
 
-    let resource = &review.kind.resource;
+    let resource = &request.kind.resource;
 
     match (resource.group.as_str(), resource.plural.as_str()) {
-        ("", "namespaces") if review.sub == Subresource::None => namespace(review, object, old),
-        ("", "pods") => pod(review, object, old),
-        _ if review.sub == Subresource::None => template(review, object),
+        ("", "namespaces") if request.sub == Subresource::None => namespace(request, object, old),
+        ("", "pods") => pod(request, object, old),
+        _ if request.sub == Subresource::None => template(request, object),
         _ => Ok(()),
     }
 }
 
-fn policy_of(review: &PluginRequest<'_>, namespace: &str) -> Option<SecurityPolicy> {
-    let entry = review.view.find("namespaces", "", namespace)?;
-    let defaults = review.context.server.settings.load().pod_security.defaults;
+fn policy_of(request: &PluginRequest<'_>, namespace: &str) -> Option<SecurityPolicy> {
+    let entry = request.view.find("namespaces", "", namespace)?;
+    let defaults = request.context.server.settings.load().pod_security.defaults;
 
     Some(SecurityPolicy::with_defaults(
         entry.object.labels.iter().map(|(key, value)| (&**key, &**value)),
@@ -45,8 +45,8 @@ fn policy_of(review: &PluginRequest<'_>, namespace: &str) -> Option<SecurityPoli
 }
 
 /// Whether the settings exempt a pod or a template. The audit log says why.
-fn is_exempt(review: &PluginRequest<'_>, namespace: &str, pod: &Tree) -> bool {
-    let settings = review.context.server.settings.load();
+fn is_exempt(request: &PluginRequest<'_>, namespace: &str, pod: &Tree) -> bool {
+    let settings = request.context.server.settings.load();
 
     let PodSecuritySettings {
         exempt_namespaces,
@@ -57,7 +57,7 @@ fn is_exempt(review: &PluginRequest<'_>, namespace: &str, pod: &Tree) -> bool {
 
     let reasons = [
         ("namespace", exempt_namespaces.contains(namespace)),
-        ("user", exempt_users.contains(&review.context.user.name)),
+        ("user", exempt_users.contains(&request.context.user.name)),
         (
             "runtimeClass",
             exempt_runtime_classes.contains(tree::str_at(pod, "spec.runtimeClassName")),
@@ -67,12 +67,12 @@ fn is_exempt(review: &PluginRequest<'_>, namespace: &str, pod: &Tree) -> bool {
     let reason = reasons.into_iter().find(|(_, applies)| *applies);
 
     reason
-        .inspect(|(reason, _)| annotate(review, "exempt", (*reason).to_owned()))
+        .inspect(|(reason, _)| annotate(request, "exempt", (*reason).to_owned()))
         .is_some()
 }
 
-fn annotate(review: &PluginRequest<'_>, key: &str, value: String) {
-    review
+fn annotate(request: &PluginRequest<'_>, key: &str, value: String) {
+    request
         .context
         .annotations
         .add(vec![(format!("pod-security.kubernetes.io/{key}"), value)]);
@@ -80,11 +80,11 @@ fn annotate(review: &PluginRequest<'_>, key: &str, value: String) {
 
 /// The message about an object that violates a standard which is not enforced.
 fn would_violate(
-    review: &PluginRequest<'_>,
+    request: &PluginRequest<'_>,
     standard: SecurityStandard,
     subject: &CheckedPod<'_>,
 ) -> Option<String> {
-    let broken = violations(review.context.catalog.gates, standard, subject);
+    let broken = violations(request.context.catalog.gates, standard, subject);
 
     (!broken.is_empty()).then(|| {
         format!(
@@ -95,23 +95,23 @@ fn would_violate(
     })
 }
 
-fn audit(review: &PluginRequest<'_>, policy: &SecurityPolicy, subject: &CheckedPod<'_>) {
+fn audit(request: &PluginRequest<'_>, policy: &SecurityPolicy, subject: &CheckedPod<'_>) {
     if !policy.errors.is_empty() {
         annotate(
-            review,
+            request,
             "error",
             format!("Failed to parse policy: {}", field::summary(&policy.errors)),
         );
     }
 
-    if let Some(text) = would_violate(review, policy.audit, subject) {
-        annotate(review, "audit-violations", text);
+    if let Some(text) = would_violate(request, policy.audit, subject) {
+        annotate(request, "audit-violations", text);
     }
 }
 
-fn pod(review: &PluginRequest<'_>, pod: &Tree, old: Option<&Tree>) -> ApiResult<()> {
+fn pod(request: &PluginRequest<'_>, pod: &Tree, old: Option<&Tree>) -> ApiResult<()> {
     if matches!(
-        review.sub,
+        request.sub,
         Subresource::Status | Subresource::Binding | Subresource::Eviction
     ) {
         return Ok(());
@@ -119,25 +119,25 @@ fn pod(review: &PluginRequest<'_>, pod: &Tree, old: Option<&Tree>) -> ApiResult<
 
     let namespace = tree::str_at(pod, "metadata.namespace");
 
-    let Some(policy) = policy_of(review, namespace) else {
+    let Some(policy) = policy_of(request, namespace) else {
         return Ok(());
     };
 
-    if old.is_some_and(|old| !standards::is_significant(pod, old)) || is_exempt(review, namespace, pod) {
+    if old.is_some_and(|old| !standards::is_significant(pod, old)) || is_exempt(request, namespace, pod) {
         return Ok(());
     }
 
     let subject = CheckedPod::of(pod);
 
     if policy.enforce.level != SecurityLevel::Privileged {
-        annotate(review, "enforce-policy", policy.enforce.to_string());
+        annotate(request, "enforce-policy", policy.enforce.to_string());
     }
 
-    audit(review, &policy, &subject);
-    let broken = violations(review.context.catalog.gates, policy.enforce, &subject);
+    audit(request, &policy, &subject);
+    let broken = violations(request.context.catalog.gates, policy.enforce, &subject);
 
     if broken.is_empty() {
-        warn(review, &policy, &subject);
+        warn(request, &policy, &subject);
         return Ok(());
     }
 
@@ -148,15 +148,15 @@ fn pod(review: &PluginRequest<'_>, pod: &Tree, old: Option<&Tree>) -> ApiResult<
     );
 
     Err(ApiError::forbidden(
-        &review.kind.group_resource,
+        &request.kind.group_resource,
         tree::str_at(pod, "metadata.name"),
         text,
     ))
 }
 
 /// Objects with pod templates only get warnings; their pods are refused when they are created.
-fn template(review: &PluginRequest<'_>, object: &Tree) -> ApiResult<()> {
-    let resource = &review.kind.resource;
+fn template(request: &PluginRequest<'_>, object: &Tree) -> ApiResult<()> {
+    let resource = &request.kind.resource;
 
     let path = match (resource.group.as_str(), resource.plural.as_str()) {
         ("", "podtemplates") => "template",
@@ -169,26 +169,26 @@ fn template(review: &PluginRequest<'_>, object: &Tree) -> ApiResult<()> {
 
     let namespace = tree::str_at(object, "metadata.namespace");
 
-    if let (Some(policy), Some(template)) = (policy_of(review, namespace), tree::at(object, path))
-        && !is_exempt(review, namespace, template)
+    if let (Some(policy), Some(template)) = (policy_of(request, namespace), tree::at(object, path))
+        && !is_exempt(request, namespace, template)
     {
         let subject = CheckedPod::of(template);
-        audit(review, &policy, &subject);
-        warn(review, &policy, &subject);
+        audit(request, &policy, &subject);
+        warn(request, &policy, &subject);
     }
 
     Ok(())
 }
 
-fn warn(review: &PluginRequest<'_>, policy: &SecurityPolicy, subject: &CheckedPod<'_>) {
-    if let Some(text) = would_violate(review, policy.warn, subject) {
-        review.context.warnings.add(text);
+fn warn(request: &PluginRequest<'_>, policy: &SecurityPolicy, subject: &CheckedPod<'_>) {
+    if let Some(text) = would_violate(request, policy.warn, subject) {
+        request.context.warnings.add(text);
     }
 }
 
 /// Validates the labels of a namespace. If it becomes stricter, warnings name the pods that violate the new level.
-fn namespace(review: &PluginRequest<'_>, new: &Tree, old: Option<&Tree>) -> ApiResult<()> {
-    let settings = review.context.server.settings.load_full();
+fn namespace(request: &PluginRequest<'_>, new: &Tree, old: Option<&Tree>) -> ApiResult<()> {
+    let settings = request.context.server.settings.load_full();
 
     let PodSecuritySettings {
         defaults,
@@ -225,11 +225,11 @@ fn namespace(review: &PluginRequest<'_>, new: &Tree, old: Option<&Tree>) -> ApiR
                 "namespace {name} is exempt from Pod Security, and the policy (enforce={standard}) will be ignored"
             );
 
-            review.context.warnings.add(text);
+            request.context.warnings.add(text);
         }
     } else if before.is_some_and(|before| policy.enforce.asks_more_than(before.enforce)) {
-        for text in warnings_about_pods(review, name, policy.enforce)? {
-            review.context.warnings.add(text);
+        for text in warnings_about_pods(request, name, policy.enforce)? {
+            request.context.warnings.add(text);
         }
     }
 
@@ -237,12 +237,12 @@ fn namespace(review: &PluginRequest<'_>, new: &Tree, old: Option<&Tree>) -> ApiR
 }
 
 fn warnings_about_pods(
-    review: &PluginRequest<'_>,
+    request: &PluginRequest<'_>,
     namespace: &str,
     standard: SecurityStandard,
 ) -> ApiResult<Vec<String>> {
-    let mut pods = pods_of(review, namespace)?;
-    let settings = review.context.server.settings.load_full();
+    let mut pods = pods_of(request, namespace)?;
+    let settings = request.context.server.settings.load_full();
 
     pods.retain(|pod| {
         !settings
@@ -251,7 +251,12 @@ fn warnings_about_pods(
             .contains(tree::str_at(pod, "spec.runtimeClassName"))
     });
 
-    Ok(describe(review.context.catalog.gates, &pods, namespace, standard))
+    Ok(describe(
+        request.context.catalog.gates,
+        &pods,
+        namespace,
+        standard,
+    ))
 }
 
 /// The warnings about the first pods of a list that violate a standard.
@@ -310,13 +315,13 @@ fn some_of(pods: &[&str]) -> String {
 }
 
 /// The pods of a namespace, starting with one pod of each controller.
-fn pods_of(review: &PluginRequest<'_>, namespace: &str) -> ApiResult<Vec<Tree>> {
-    let Some(kind) = review.context.catalog.find("", "v1", "pods") else {
+fn pods_of(request: &PluginRequest<'_>, namespace: &str) -> ApiResult<Vec<Tree>> {
+    let Some(kind) = request.context.catalog.find("", "v1", "pods") else {
         return Ok(Vec::new());
     };
 
-    let entries = review.view.list("pods", Some(namespace), None);
-    let pods = entries.map(|entry| review.context.server.codec.tree(kind, entry, entry.revision));
+    let entries = request.view.list("pods", Some(namespace), None);
+    let pods = entries.map(|entry| request.context.server.codec.tree(kind, entry, entry.revision));
     Ok(distinct_first(pods.collect::<ApiResult<_>>()?))
 }
 

@@ -13,45 +13,45 @@ use schema::Tree;
 /// The resources in which a changed field is immutable. An object that was stored without the change stays as it is.
 const IMMUTABLE: [&str; 2] = ["services", "storageclasses.storage.k8s.io"];
 
-pub(super) fn mutate(review: &PluginRequest<'_>, object: &mut Tree, old: Option<&Tree>) {
-    if review.context.server.reach() == EgressScope::Anywhere
-        || review.sub != Subresource::None
-        || review.operation == AdmissionOperation::Delete
+pub(super) fn mutate(request: &PluginRequest<'_>, object: &mut Tree, old: Option<&Tree>) {
+    if request.context.server.reach() == EgressScope::Anywhere
+        || request.sub != Subresource::None
+        || request.operation == AdmissionOperation::Delete
     {
         return;
     }
 
-    let resource = &*review.kind.stored_as;
+    let resource = &*request.kind.stored_as;
     let is_unconfined = |old: &Tree| !rehearsal::confine(resource, &mut old.clone()).is_empty();
 
-    if is_allowed(review, object) || (IMMUTABLE.contains(&resource) && old.is_some_and(is_unconfined)) {
+    if is_allowed(request, object) || (IMMUTABLE.contains(&resource) && old.is_some_and(is_unconfined)) {
         return;
     }
 
     for change in rehearsal::confine(resource, object) {
         let name = tree::str_at(object, "metadata.name");
 
-        review
+        request
             .context
             .warnings
             .add(format!("this cluster is a copy: {resource}/{name} {change}"));
     }
 }
 
-pub(super) fn validate(review: &PluginRequest<'_>, object: &Tree, old: Option<&Tree>) -> ApiResult<()> {
+pub(super) fn validate(request: &PluginRequest<'_>, object: &Tree, old: Option<&Tree>) -> ApiResult<()> {
     let name = || tree::str_at(old.unwrap_or(object), "metadata.name");
-    let forbidden = |why: String| ApiError::forbidden(&review.kind.group_resource, name(), why);
+    let forbidden = |why: String| ApiError::forbidden(&request.kind.group_resource, name(), why);
 
-    if review.is_core("configmaps") && review.context.namespace() == "kube-system" && name() == NAME {
-        return refusal_of_mark(review, object, old).map_or(Ok(()), |why| Err(forbidden(why)));
+    if request.is_core("configmaps") && request.context.namespace() == "kube-system" && name() == NAME {
+        return refusal_of_mark(request, object, old).map_or(Ok(()), |why| Err(forbidden(why)));
     }
 
-    let reach = review.context.server.reach();
-    let resource = &*review.kind.stored_as;
+    let reach = request.context.server.reach();
+    let resource = &*request.kind.stored_as;
 
     if reach == EgressScope::Anywhere
-        || review.operation != AdmissionOperation::Create
-        || review.sub != Subresource::None
+        || request.operation != AdmissionOperation::Create
+        || request.sub != Subresource::None
         // No container runs on a simulated node.
         || (reach == EgressScope::Nothing && resource == "pods")
     {
@@ -64,8 +64,8 @@ pub(super) fn validate(review: &PluginRequest<'_>, object: &Tree, old: Option<&T
 
     let fix = match resource {
         "configmaps" => "only a cluster that is no copy can have it".to_owned(),
-        _ if is_allowed(review, object) => return Ok(()),
-        _ if review.kind.resource.namespaced => {
+        _ if is_allowed(request, object) => return Ok(()),
+        _ if request.kind.resource.namespaced => {
             format!("to allow it, annotate it or its namespace with {ALLOW}=true")
         }
         _ => format!("to allow it, annotate it with {ALLOW}=true"),
@@ -76,20 +76,21 @@ pub(super) fn validate(review: &PluginRequest<'_>, object: &Tree, old: Option<&T
     )))
 }
 
-fn is_allowed(review: &PluginRequest<'_>, object: &Tree) -> bool {
+fn is_allowed(request: &PluginRequest<'_>, object: &Tree) -> bool {
     let namespace = || {
-        review
+        request
             .objects()
-            .core("namespaces", "", review.context.namespace())
+            .core("namespaces", "", request.context.namespace())
     };
 
     rehearsal::is_allowed(object)
-        || (review.kind.resource.namespaced && namespace().is_some_and(|found| rehearsal::is_allowed(&found)))
+        || (request.kind.resource.namespaced
+            && namespace().is_some_and(|found| rehearsal::is_allowed(&found)))
 }
 
 /// A write that merely lacks the mark, such as that of the original's settings, does not remove it. The mark switches backups and
 /// webhooks off, so a change needs every permission.
-fn refusal_of_mark(review: &PluginRequest<'_>, object: &Tree, old: Option<&Tree>) -> Option<String> {
+fn refusal_of_mark(request: &PluginRequest<'_>, object: &Tree, old: Option<&Tree>) -> Option<String> {
     let before = old
         .and_then(|old| old["data"][SETTING].as_str())
         .unwrap_or_default()
@@ -97,13 +98,13 @@ fn refusal_of_mark(review: &PluginRequest<'_>, object: &Tree, old: Option<&Tree>
 
     let after = object["data"][SETTING]
         .as_str()
-        .filter(|_| review.operation != AdmissionOperation::Delete);
+        .filter(|_| request.operation != AdmissionOperation::Delete);
 
     if after.unwrap_or_default().trim() == before {
         return None;
     }
 
-    let server = &review.context.server;
+    let server = &request.context.server;
     let everything = RequestAttributes::resource("*", "*", "*");
 
     if after.is_none() {
@@ -113,7 +114,7 @@ fn refusal_of_mark(review: &PluginRequest<'_>, object: &Tree, old: Option<&Tree>
     } else if !server
         .permissions()
         .authorizer()
-        .authorize(&review.context.user, &everything)
+        .authorize(&request.context.user, &everything)
         .is_allowed()
     {
         Some(format!(

@@ -29,13 +29,13 @@ const DEVICES: &str = "resource.k8s.io";
 /// Manager recorded in the managedFields of a charged quota.
 const MANAGER: &str = "kube-apiserver";
 
-pub(super) fn validate(review: &mut PluginRequest<'_>, object: &Tree, old: Option<&Tree>) -> ApiResult<()> {
-    let context = review.context;
+pub(super) fn validate(request: &mut PluginRequest<'_>, object: &Tree, old: Option<&Tree>) -> ApiResult<()> {
+    let context = request.context;
     let namespace = context.info.namespace.as_str();
 
-    if review.operation == AdmissionOperation::Delete
+    if request.operation == AdmissionOperation::Delete
         || namespace.is_empty()
-        || !review.kind.resource.namespaced
+        || !request.kind.resource.namespaced
     {
         return Ok(());
     }
@@ -43,48 +43,48 @@ pub(super) fn validate(review: &mut PluginRequest<'_>, object: &Tree, old: Optio
     let settings = context.server.settings.load();
 
     // Most namespaces have no quota, which costs one count.
-    if settings.required_quotas.is_empty() && review.view.count(QUOTAS, Some(namespace)) == 0 {
+    if settings.required_quotas.is_empty() && request.view.count(QUOTAS, Some(namespace)) == 0 {
         return Ok(());
     }
 
-    let resource = &review.kind.resource;
+    let resource = &request.kind.resource;
 
     let related = QuotaObjects {
-        objects: review.objects(),
+        objects: request.objects(),
         namespace,
     };
 
     let write = QuotaRequest {
         group: &resource.group,
         plural: &resource.plural,
-        sub: review.sub,
+        sub: request.sub,
         object,
-        old: old.filter(|_| review.operation == AdmissionOperation::Update),
+        old: old.filter(|_| request.operation == AdmissionOperation::Update),
         related: &related,
-        now: review.context.now,
+        now: request.context.now,
     };
 
     if !write.counts() {
         return Ok(());
     }
 
-    let quotas = review.objects().core_where(QUOTAS, namespace, |json| {
+    let quotas = request.objects().core_where(QUOTAS, namespace, |json| {
         may_limit(json, write.group, write.plural)
     });
 
     let name = tree::str_at(object, "metadata.name");
-    let all = || review.objects().in_namespace("", QUOTAS, namespace);
+    let all = || request.objects().in_namespace("", QUOTAS, namespace);
 
     quota::check_required(&settings.required_quotas, &write, all).map_err(|uncovered| match uncovered {
-        MissingQuota::Resources(text) => ApiError::forbidden(&review.kind.group_resource, name, text),
+        MissingQuota::Resources(text) => ApiError::forbidden(&request.kind.group_resource, name, text),
         MissingQuota::Scopes(text) => ApiError::Plain(text),
     })?;
 
     let changes = quota::check(&quotas, &write)
-        .map_err(|text| ApiError::forbidden(&review.kind.group_resource, name, text))?;
+        .map_err(|text| ApiError::forbidden(&request.kind.group_resource, name, text))?;
 
     for (index, charged) in changes {
-        charge(review, &quotas[index], charged)?;
+        charge(request, &quotas[index], charged)?;
     }
 
     Ok(())
@@ -149,8 +149,8 @@ fn may_limit(json: &[u8], group: &str, plural: &str) -> bool {
     })
 }
 
-fn charge(review: &mut PluginRequest<'_>, quota: &Tree, mut charged: Tree) -> ApiResult<()> {
-    let kind = review
+fn charge(request: &mut PluginRequest<'_>, quota: &Tree, mut charged: Tree) -> ApiResult<()> {
+    let kind = request
         .context
         .catalog
         .find("", "v1", QUOTAS)
@@ -167,11 +167,11 @@ fn charge(review: &mut PluginRequest<'_>, quota: &Tree, mut charged: Tree) -> Ap
         .map(Revision);
 
     let revision = revision.map_err(|_| ApiError::Internal("stored quota has no resourceVersion".into()))?;
-    record_status(kind, MANAGER, review.context.now, &mut charged, quota);
-    let codec: &StorageCodec = &review.context.server.codec;
+    record_status(kind, MANAGER, request.context.now, &mut charged, quota);
+    let codec: &StorageCodec = &request.context.server.codec;
     let operation = mvcc::WriteOperation::Put(codec.object(kind, key.clone(), &charged)?);
-    review.require(Precondition::AtRevision(key, revision));
-    review.add_operation(operation);
+    request.require(Precondition::AtRevision(key, revision));
+    request.add_operation(operation);
     Ok(())
 }
 

@@ -10,16 +10,16 @@ use access::escalation::{self, EscalationError};
 use access::rbac;
 use schema::Tree;
 
-pub(super) fn validate(review: &PluginRequest<'_>, object: &Tree, old: Option<&Tree>) -> ApiResult<()> {
-    if review.operation == AdmissionOperation::Delete || review.kind.resource.group != rbac::GROUP {
+pub(super) fn validate(request: &PluginRequest<'_>, object: &Tree, old: Option<&Tree>) -> ApiResult<()> {
+    if request.operation == AdmissionOperation::Delete || request.kind.resource.group != rbac::GROUP {
         return Ok(());
     }
 
-    let context = review.context;
+    let context = request.context;
     let permissions = context.server.permissions();
     let authorizer = permissions.authorizer();
 
-    let outcome = match review.kind.resource.plural.as_str() {
+    let outcome = match request.kind.resource.plural.as_str() {
         "roles" | "clusterroles" => escalation::check_role(&authorizer, &context.user, object, old),
         _ => escalation::check_binding(&authorizer, &context.user, object, old),
     };

@@ -9,38 +9,38 @@ use kinds::core::pod::admission;
 use kinds::tree;
 use schema::Tree;
 
-pub(super) fn mutate(review: &PluginRequest<'_>, object: &mut Tree) -> ApiResult<()> {
-    if !is_new_pod(review) {
+pub(super) fn mutate(request: &PluginRequest<'_>, object: &mut Tree) -> ApiResult<()> {
+    if !is_new_pod(request) {
         return Ok(());
     }
 
-    let class = class(review, object)?;
-    admission::apply_runtime_class(object, class.as_ref()).map_err(|text| refused(review, object, text))
+    let class = class(request, object)?;
+    admission::apply_runtime_class(object, class.as_ref()).map_err(|text| refused(request, object, text))
 }
 
-pub(super) fn validate(review: &PluginRequest<'_>, object: &Tree) -> ApiResult<()> {
-    if !is_new_pod(review) || tree::at(object, "spec.overhead").is_none() {
+pub(super) fn validate(request: &PluginRequest<'_>, object: &Tree) -> ApiResult<()> {
+    if !is_new_pod(request) || tree::at(object, "spec.overhead").is_none() {
         return Ok(());
     }
 
-    let class = class(review, object)?;
-    admission::check_overhead(object, class.as_ref()).map_err(|text| refused(review, object, text))
+    let class = class(request, object)?;
+    admission::check_overhead(object, class.as_ref()).map_err(|text| refused(request, object, text))
 }
 
-fn is_new_pod(review: &PluginRequest<'_>) -> bool {
-    review.is_core("pods") && review.operation == AdmissionOperation::Create
+fn is_new_pod(request: &PluginRequest<'_>) -> bool {
+    request.is_core("pods") && request.operation == AdmissionOperation::Create
 }
 
-fn refused(review: &PluginRequest<'_>, pod: &Tree, text: String) -> ApiError {
+fn refused(request: &PluginRequest<'_>, pod: &Tree, text: String) -> ApiError {
     ApiError::forbidden(
-        &review.kind.group_resource,
+        &request.kind.group_resource,
         tree::str_at(pod, "metadata.name"),
         text,
     )
 }
 
 /// The runtime class of a pod.
-fn class(review: &PluginRequest<'_>, pod: &Tree) -> ApiResult<Option<Tree>> {
+fn class(request: &PluginRequest<'_>, pod: &Tree) -> ApiResult<Option<Tree>> {
     let Some(class) = tree::at(pod, "spec.runtimeClassName").and_then(Tree::as_str) else {
         return Ok(None);
     };
@@ -49,7 +49,7 @@ fn class(review: &PluginRequest<'_>, pod: &Tree) -> ApiResult<Option<Tree>> {
         return Err(ApiError::Plain("resource name may not be empty".to_owned()));
     }
 
-    let found = review.objects().get("node.k8s.io", "runtimeclasses", "", class);
+    let found = request.objects().get("node.k8s.io", "runtimeclasses", "", class);
 
     let missing = || {
         format!(
@@ -58,5 +58,5 @@ fn class(review: &PluginRequest<'_>, pod: &Tree) -> ApiResult<Option<Tree>> {
         )
     };
 
-    found.map(Some).ok_or_else(|| refused(review, pod, missing()))
+    found.map(Some).ok_or_else(|| refused(request, pod, missing()))
 }

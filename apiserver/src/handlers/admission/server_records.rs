@@ -37,25 +37,25 @@ const RESTORED_LABEL: &str = "velero.io/restore-name";
 const FOREIGN: &str = "it is a record of the servers of the cluster that was backed up, and would make these servers use its \
     backups, tokens or operations; restore with --exclude-namespaces kube-system";
 
-pub(super) fn validate(review: &PluginRequest<'_>, object: &Tree, old: Option<&Tree>) -> ApiResult<()> {
-    let context = review.context;
+pub(super) fn validate(request: &PluginRequest<'_>, object: &Tree, old: Option<&Tree>) -> ApiResult<()> {
+    let context = request.context;
 
     if context.namespace() != "kube-system" {
         return Ok(());
     }
 
-    let resource = &review.kind.resource;
+    let resource = &request.kind.resource;
     let is_it = |object: &&Tree| is_record((&resource.group, &resource.plural), object);
     let is_restored = |record: &Tree| !record["metadata"]["labels"][RESTORED_LABEL].is_null();
 
     // The token for the worker nodes of the other cluster never expires.
-    let is_token = review.is_core("secrets") && object["type"] == "bootstrap.kubernetes.io/token";
+    let is_token = request.is_core("secrets") && object["type"] == "bootstrap.kubernetes.io/token";
 
     if is_restored(object) && !old.is_some_and(is_restored) && (is_token || is_it(&object)) {
         let name = tree::str_at(object, "metadata.name");
 
         return Err(ApiError::forbidden(
-            &review.kind.group_resource,
+            &request.kind.group_resource,
             name,
             FOREIGN.to_owned(),
         ));
@@ -87,7 +87,7 @@ pub(super) fn validate(review: &PluginRequest<'_>, object: &Tree, old: Option<&T
     {
         true => Ok(()),
         false => Err(ApiError::forbidden(
-            &review.kind.group_resource,
+            &request.kind.group_resource,
             name,
             REFUSAL.to_owned(),
         )),

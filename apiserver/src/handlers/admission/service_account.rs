@@ -51,26 +51,28 @@ pub(crate) async fn await_default_account(context: &RequestContext, kind: &Serve
     }
 }
 
-pub(super) fn mutate(review: &PluginRequest<'_>, object: &mut Tree) -> ApiResult<()> {
+pub(super) fn mutate(request: &PluginRequest<'_>, object: &mut Tree) -> ApiResult<()> {
     let ephemeral =
-        review.sub == Subresource::EphemeralContainers && review.operation == AdmissionOperation::Update;
+        request.sub == Subresource::EphemeralContainers && request.operation == AdmissionOperation::Update;
 
-    let created = review.is_core("pods") && review.operation == AdmissionOperation::Create;
+    let created = request.is_core("pods") && request.operation == AdmissionOperation::Create;
 
     if !created && !ephemeral {
         return Ok(());
     }
 
     let name = tree::str_at(object, "metadata.name").to_owned();
-    let refuse = |text: String| ApiError::forbidden(&review.kind.group_resource, &name, text);
+    let refuse = |text: String| ApiError::forbidden(&request.kind.group_resource, &name, text);
 
     if admission::is_mirror(object) {
         return admission::check_mirror(object).map_err(|text| refuse(text.to_owned()));
     }
 
-    let namespace = review.context.info.namespace.as_str();
+    let namespace = request.context.info.namespace.as_str();
     let account_name = admission::service_account_name(object);
-    let account = review.objects().core("serviceaccounts", namespace, &account_name);
+    let account = request
+        .objects()
+        .core("serviceaccounts", namespace, &account_name);
 
     let account =
         account.ok_or_else(|| refuse(admission::missing_service_account(namespace, &account_name)))?;
@@ -80,6 +82,6 @@ pub(super) fn mutate(review: &PluginRequest<'_>, object: &mut Tree) -> ApiResult
     }
 
     admission::check_mountable_secrets(object, &account).map_err(refuse)?;
-    admission::apply_service_account(object, &account, &clock::suffix(&review.context.server.env, 5));
+    admission::apply_service_account(object, &account, &clock::suffix(&request.context.server.env, 5));
     Ok(())
 }

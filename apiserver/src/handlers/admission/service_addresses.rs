@@ -33,7 +33,7 @@ const WRONG_NETWORK: &str = "the provided network does not match the current ran
 
 /// Allocates every address that the Service needs.
 pub(super) fn claim(
-    review: &mut PluginRequest<'_>,
+    request: &mut PluginRequest<'_>,
     service: &mut Tree,
     needs: &[AddressNeed],
 ) -> Result<(), field::FieldError> {
@@ -41,21 +41,21 @@ pub(super) fn claim(
         return Ok(());
     }
 
-    let ranges = ranges(review);
+    let ranges = ranges(request);
 
     for need in needs {
         let address = match &need.requested {
-            Some(wanted) => claim_address(review, &ranges, need.family, wanted)
+            Some(wanted) => claim_address(request, &ranges, need.family, wanted)
                 .map_err(|why| need.refused(service, &why))?,
-            None => free_address(review, &ranges, need.family)
+            None => free_address(request, &ranges, need.family)
                 .ok_or_else(|| need.refused(service, "range is full"))?,
         };
 
         let address = address.to_string();
         need.assign(service, &address);
 
-        if !review.dry_run {
-            hold(review, service, &address);
+        if !request.dry_run {
+            hold(request, service, &address);
         }
     }
 
@@ -63,30 +63,30 @@ pub(super) fn claim(
 }
 
 /// Releases the addresses that `old` held and `new` does not; without `new`, all.
-pub(super) fn release(review: &mut PluginRequest<'_>, new: Option<&Tree>, old: &Tree) {
-    if !review.is_core("services") || review.dry_run {
+pub(super) fn release(request: &mut PluginRequest<'_>, new: Option<&Tree>, old: &Tree) {
+    if !request.is_core("services") || request.dry_run {
         return;
     }
 
-    let Some(kind) = review.context.catalog.find(GROUP, "v1", "ipaddresses") else {
+    let Some(kind) = request.context.catalog.find(GROUP, "v1", "ipaddresses") else {
         return;
     };
 
     for address in allocation::released(new, old).addresses {
         let key = key(kind, &address);
 
-        let Some(entry) = review.view.entry(&key) else {
+        let Some(entry) = request.view.entry(&key) else {
             continue;
         };
 
-        let Ok(object) = review.context.server.codec.tree(kind, entry, entry.revision) else {
+        let Ok(object) = request.context.server.codec.tree(kind, entry, entry.revision) else {
             continue;
         };
 
         // An address that was reassigned by hand, or has finalizers, is not deleted with this Service.
         if is_parent(&object, old) && tree::list_at(&object, "metadata.finalizers").is_empty() {
-            review.require(Precondition::AtRevision(key.clone(), entry.revision));
-            review.add_operation(WriteOperation::Delete(key));
+            request.require(Precondition::AtRevision(key.clone(), entry.revision));
+            request.add_operation(WriteOperation::Delete(key));
         }
     }
 }
@@ -126,14 +126,14 @@ fn key(kind: &ServedKind, address: &str) -> Key {
 }
 
 /// Creates the object in the transaction of the Service. The write is refused if it was created since the view was pinned.
-fn hold(review: &mut PluginRequest<'_>, service: &Tree, address: &str) {
-    let Some(kind) = review.context.catalog.find(GROUP, "v1", "ipaddresses") else {
+fn hold(request: &mut PluginRequest<'_>, service: &Tree, address: &str) {
+    let Some(kind) = request.context.catalog.find(GROUP, "v1", "ipaddresses") else {
         return;
     };
 
     let mut object = object(service, address);
-    let server = &review.context.server;
-    let now = clock::seconds(review.context.now);
+    let server = &request.context.server;
+    let now = clock::seconds(request.context.now);
 
     let write = ManagedUpdate {
         manager: "kube-apiserver",
@@ -155,16 +155,16 @@ fn hold(review: &mut PluginRequest<'_>, service: &Tree, address: &str) {
         .object(kind, key.clone(), &object)
         .expect("the object is valid");
 
-    review.require(Precondition::Absent(key));
-    review.add_operation(WriteOperation::Put(stored));
+    request.require(Precondition::Absent(key));
+    request.add_operation(WriteOperation::Put(stored));
 }
 
-fn is_held(review: &PluginRequest<'_>, address: IpAddr) -> bool {
-    let Some(kind) = review.context.catalog.find(GROUP, "v1", "ipaddresses") else {
+fn is_held(request: &PluginRequest<'_>, address: IpAddr) -> bool {
+    let Some(kind) = request.context.catalog.find(GROUP, "v1", "ipaddresses") else {
         return false;
     };
 
-    review.view.entry(&key(kind, &address.to_string())).is_some()
+    request.view.entry(&key(kind, &address.to_string())).is_some()
 }
 
 /// One range of addresses. The base address is never allocated, and for IPv4 neither is the last one.
@@ -244,11 +244,11 @@ fn number(ip: IpAddr) -> u128 {
 }
 
 /// The ranges of all ServiceCIDRs, the default one first. Without any, those of the server's configuration.
-fn ranges(review: &PluginRequest<'_>) -> Vec<ServiceIpRange> {
-    let mut objects = review.objects().all(GROUP, "servicecidrs");
+fn ranges(request: &PluginRequest<'_>) -> Vec<ServiceIpRange> {
+    let mut objects = request.objects().all(GROUP, "servicecidrs");
 
     if objects.is_empty() {
-        let configured = &review.context.server.config.service_cidrs;
+        let configured = &request.context.server.config.service_cidrs;
 
         return configured
             .iter()
@@ -275,7 +275,7 @@ fn ranges(review: &PluginRequest<'_>) -> Vec<ServiceIpRange> {
 
 /// Checks an address that the user has chosen. The error is upstream's message.
 fn claim_address(
-    review: &PluginRequest<'_>,
+    request: &PluginRequest<'_>,
     ranges: &[ServiceIpRange],
     family: ServiceIpFamily,
     wanted: &str,
@@ -288,7 +288,7 @@ fn claim_address(
         .find(|range| range.usable && range.contains(address));
 
     // A dry run checks the address against the first range of its family, as upstream.
-    if range.is_none() && review.dry_run {
+    if range.is_none() && request.dry_run {
         range = candidates.next();
     }
 
@@ -300,7 +300,7 @@ fn claim_address(
         return Err(allocation::address_out_of_range(wanted, &range.text));
     }
 
-    if !review.dry_run && is_held(review, address) {
+    if !request.dry_run && is_held(request, address) {
         return Err(ADDRESS_TAKEN.to_owned());
     }
 
@@ -308,7 +308,7 @@ fn claim_address(
 }
 
 fn free_address(
-    review: &PluginRequest<'_>,
+    request: &PluginRequest<'_>,
     ranges: &[ServiceIpRange],
     family: ServiceIpFamily,
 ) -> Option<IpAddr> {
@@ -316,22 +316,22 @@ fn free_address(
         .iter()
         .filter(|range| range.family == family && range.usable);
 
-    usable.find_map(|range| free_in(review, range))
+    usable.find_map(|range| free_in(request, range))
 }
 
-fn free_in(review: &PluginRequest<'_>, range: &ServiceIpRange) -> Option<IpAddr> {
+fn free_in(request: &PluginRequest<'_>, range: &ServiceIpRange) -> Option<IpAddr> {
     let unreserved_first = range.first + range.reserved;
     let unreserved_count = (range.last + 1).saturating_sub(unreserved_first);
 
     // Random addresses rarely collide with those of concurrent writes, and are found at once in a range that is mostly free.
     if unreserved_count > 0 {
-        let random = &review.context.server.env.random;
+        let random = &request.context.server.env.random;
 
         for _ in 0..PROBES {
             let offset = u128::from(random.next()) % unreserved_count;
             let address = range.address(unreserved_first + offset);
 
-            if !is_held(review, address) {
+            if !is_held(request, address) {
                 return Some(address);
             }
         }
@@ -343,7 +343,7 @@ fn free_in(review: &PluginRequest<'_>, range: &ServiceIpRange) -> Option<IpAddr>
     unreserved
         .chain(reserved)
         .map(|value| range.address(value))
-        .find(|address| !is_held(review, *address))
+        .find(|address| !is_held(request, *address))
 }
 
 /// The IPAddress objects that are missing for Services of an older data directory.

@@ -20,25 +20,25 @@ const RESERVED: [i64; 8] = [22, 6443, 6444, 8472, 10_053, 10_250, 10_256, 51_820
 const OF_INGRESS: [i64; 2] = [80, 443];
 
 pub(super) fn allocate(
-    review: &mut PluginRequest<'_>,
+    request: &mut PluginRequest<'_>,
     object: &mut Tree,
     old: Option<&Tree>,
 ) -> ApiResult<()> {
-    if !review.is_core("services") || review.operation == AdmissionOperation::Delete {
+    if !request.is_core("services") || request.operation == AdmissionOperation::Delete {
         return Ok(());
     }
 
-    let families = families(review);
+    let families = families(request);
 
     let needs = allocation::begin(object, old, &families).map_err(|refusal| match refusal {
         AllocationError::Invalid(errors) => invalid(object, &errors),
         AllocationError::DuplicateNodePort(text) => ApiError::Plain(text),
     })?;
 
-    service_addresses::claim(review, object, &needs.addresses).map_err(|error| invalid(object, &[error]))?;
+    service_addresses::claim(request, object, &needs.addresses).map_err(|error| invalid(object, &[error]))?;
 
     if let Some(old) = old {
-        service_addresses::release(review, Some(object), old);
+        service_addresses::release(request, Some(object), old);
     }
 
     let mut taken: Vec<i64> = Vec::new();
@@ -46,39 +46,39 @@ pub(super) fn allocate(
     for need in &needs.node_ports {
         let port = match need.requested {
             Some(wanted) => {
-                claim_port(review, wanted, &taken).map_err(|why| invalid(object, &[need.refused(&why)]))?
+                claim_port(request, wanted, &taken).map_err(|why| invalid(object, &[need.refused(&why)]))?
             }
-            None => free_port(review, &taken)
+            None => free_port(request, &taken)
                 .ok_or_else(|| ApiError::Internal("failed to allocate a nodePort: range is full".into()))?,
         };
 
         taken.push(port);
-        hold(review, &node_ports::attribute(port));
+        hold(request, &node_ports::attribute(port));
         need.assign(object, port);
     }
 
-    health_check(review, object, needs.health_check, &taken)
+    health_check(request, object, needs.health_check, &taken)
 }
 
 fn health_check(
-    review: &mut PluginRequest<'_>,
+    request: &mut PluginRequest<'_>,
     object: &mut Tree,
     need: Option<Option<i64>>,
     taken: &[i64],
 ) -> ApiResult<()> {
     let port = match need {
         None => return Ok(()),
-        Some(Some(wanted)) => claim_port(review, wanted, taken).map_err(|why| {
+        Some(Some(wanted)) => claim_port(request, wanted, taken).map_err(|why| {
             ApiError::Internal(format!(
                 "failed to allocate requested HealthCheck NodePort {wanted}: {why}"
             ))
         })?,
-        Some(None) => free_port(review, taken).ok_or_else(|| {
+        Some(None) => free_port(request, taken).ok_or_else(|| {
             ApiError::Internal("failed to allocate a HealthCheck NodePort 0: range is full".into())
         })?,
     };
 
-    hold(review, &node_ports::attribute(port));
+    hold(request, &node_ports::attribute(port));
     kinds::tree::set(object, "spec.healthCheckNodePort", port);
     Ok(())
 }
@@ -93,28 +93,28 @@ fn invalid(service: &Tree, errors: &[kinds::field::FieldError]) -> ApiError {
 }
 
 /// Requires that no other Service took the port since the view was pinned.
-fn hold(review: &mut PluginRequest<'_>, name: &str) {
+fn hold(request: &mut PluginRequest<'_>, name: &str) {
     let range = Interest::Attribute {
         resource: "services".into(),
         name: name.into(),
         value: HELD.into(),
     };
 
-    let since = review.view.revision();
-    review.require(Precondition::Unchanged { range, since });
+    let since = request.view.revision();
+    request.require(Precondition::Unchanged { range, since });
 }
 
-fn is_held(review: &PluginRequest<'_>, name: &str) -> bool {
-    review.view.by_attribute("services", name, HELD).next().is_some()
+fn is_held(request: &PluginRequest<'_>, name: &str) -> bool {
+    request.view.by_attribute("services", name, HELD).next().is_some()
 }
 
-fn is_reserved(review: &PluginRequest<'_>, port: i64) -> bool {
-    RESERVED.contains(&port) || port == i64::from(review.context.server.config.port)
+fn is_reserved(request: &PluginRequest<'_>, port: i64) -> bool {
+    RESERVED.contains(&port) || port == i64::from(request.context.server.config.port)
 }
 
 /// The IP families of the cluster, starting with the default one.
-fn families(review: &PluginRequest<'_>) -> Vec<ServiceIpFamily> {
-    let ranges = review.context.server.config.service_cidrs.iter();
+fn families(request: &PluginRequest<'_>) -> Vec<ServiceIpFamily> {
+    let ranges = request.context.server.config.service_cidrs.iter();
 
     ranges
         .map(|(base, _)| {
@@ -127,27 +127,27 @@ fn families(review: &PluginRequest<'_>) -> Vec<ServiceIpFamily> {
         .collect()
 }
 
-fn claim_port(review: &PluginRequest<'_>, wanted: i64, taken: &[i64]) -> Result<i64, String> {
-    let (low, high) = review.context.server.settings.load().node_ports;
+fn claim_port(request: &PluginRequest<'_>, wanted: i64, taken: &[i64]) -> Result<i64, String> {
+    let (low, high) = request.context.server.settings.load().node_ports;
 
     // A dry run only checks whether the port is taken, as upstream.
-    if !review.dry_run && (wanted < i64::from(low) || wanted > i64::from(high)) {
+    if !request.dry_run && (wanted < i64::from(low) || wanted > i64::from(high)) {
         return Err(allocation::port_out_of_range(&format!("{low}-{high}")));
     }
 
-    if is_reserved(review, wanted) {
+    if is_reserved(request, wanted) {
         return Err("the nodes need this port themselves".to_owned());
     }
 
-    if taken.contains(&wanted) || is_held(review, &node_ports::attribute(wanted)) {
+    if taken.contains(&wanted) || is_held(request, &node_ports::attribute(wanted)) {
         return Err(PORT_TAKEN.to_owned());
     }
 
     Ok(wanted)
 }
 
-fn free_port(review: &PluginRequest<'_>, taken: &[i64]) -> Option<i64> {
-    let (low, high) = review.context.server.settings.load().node_ports;
+fn free_port(request: &PluginRequest<'_>, taken: &[i64]) -> Option<i64> {
+    let (low, high) = request.context.server.settings.load().node_ports;
     let low = i64::from(low);
     let high = i64::from(high);
     let size = high - low + 1;
@@ -156,12 +156,12 @@ fn free_port(review: &PluginRequest<'_>, taken: &[i64]) -> Option<i64> {
 
     let free = |port: &i64| {
         !taken.contains(port)
-            && !is_reserved(review, *port)
+            && !is_reserved(request, *port)
             && !OF_INGRESS.contains(port)
-            && !is_held(review, &node_ports::attribute(*port))
+            && !is_held(request, &node_ports::attribute(*port))
     };
 
-    let random = &review.context.server.env.random;
+    let random = &request.context.server.env.random;
     let probes = (0..PROBES).map(|_| from + i64::try_from(random.next() % upper).unwrap_or(0));
     probes.chain(from..=high).chain(low..from).find(free)
 }

@@ -8,15 +8,15 @@ use kinds::storage::storageclass::{self, IS_DEFAULT};
 use kinds::tree;
 use schema::Tree;
 
-pub(super) fn mutate(review: &PluginRequest<'_>, object: &mut Tree) {
-    if !review.is_core("persistentvolumeclaims")
-        || review.operation != AdmissionOperation::Create
+pub(super) fn mutate(request: &PluginRequest<'_>, object: &mut Tree) {
+    if !request.is_core("persistentvolumeclaims")
+        || request.operation != AdmissionOperation::Create
         || claims::class(object).is_some()
     {
         return;
     }
 
-    let classes = review
+    let classes = request
         .objects()
         .by_attribute("storage.k8s.io", "storageclasses", IS_DEFAULT, "true");
 

@@ -9,12 +9,12 @@ use json_tree::json;
 use kinds::{Subresource, tree};
 use schema::Tree;
 
-pub(super) fn mutate(review: &PluginRequest<'_>, object: &mut Tree) {
-    if review.operation != AdmissionOperation::Create || review.sub != Subresource::None {
+pub(super) fn mutate(request: &PluginRequest<'_>, object: &mut Tree) {
+    if request.operation != AdmissionOperation::Create || request.sub != Subresource::None {
         return;
     }
 
-    let resource = &review.kind.resource;
+    let resource = &request.kind.resource;
 
     let finalizer = match (resource.group.as_str(), resource.plural.as_str()) {
         ("", "persistentvolumes") => "kubernetes.io/pv-protection",

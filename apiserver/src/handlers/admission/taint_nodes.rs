@@ -10,8 +10,8 @@ use schema::Tree;
 
 const KEY: &str = "node.kubernetes.io/not-ready";
 
-pub(super) fn mutate(review: &PluginRequest<'_>, object: &mut Tree) {
-    if !review.is_core("nodes") || review.operation != AdmissionOperation::Create {
+pub(super) fn mutate(request: &PluginRequest<'_>, object: &mut Tree) {
+    if !request.is_core("nodes") || request.operation != AdmissionOperation::Create {
         return;
     }
 

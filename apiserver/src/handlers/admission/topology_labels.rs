@@ -9,9 +9,9 @@ use schema::Tree;
 
 const COPIED: [&str; 2] = ["topology.kubernetes.io/zone", "topology.kubernetes.io/region"];
 
-pub(super) fn mutate(review: &PluginRequest<'_>, pod: &mut Tree) {
-    if review.is_core("pods") && review.operation == AdmissionOperation::Create {
-        copy(review.view, "spec.nodeName", pod);
+pub(super) fn mutate(request: &PluginRequest<'_>, pod: &mut Tree) {
+    if request.is_core("pods") && request.operation == AdmissionOperation::Create {
+        copy(request.view, "spec.nodeName", pod);
     }
 }
 

@@ -201,17 +201,17 @@ async fn attempt(
 
     let view = linearizable(context).await?;
     let mut effects = AdmissionEffects::requiring(Precondition::Absent(placeholder(kind)));
-    let mut review = PluginRequest::new(context, kind, sub, operation, &view, dry_run, &mut effects);
-    require_definition(&mut review, &tree)?;
+    let mut request = PluginRequest::new(context, kind, sub, operation, &view, dry_run, &mut effects);
+    require_definition(&mut request, &tree)?;
 
-    admission::mutate(&mut review, &mut tree, None)?;
+    admission::mutate(&mut request, &mut tree, None)?;
     owners::deduplicate_admitted(context, &mut tree);
     prepare(context, kind, identity, &mut tree);
-    admission::allocate(&mut review, &mut tree, None)?;
+    admission::allocate(&mut request, &mut tree, None)?;
 
     validate(context, kind, &tree)?;
-    admission::validate(&mut review, &tree, None)?;
-    let charged = admission::charge(&mut review, &tree, None);
+    admission::validate(&mut request, &tree, None)?;
+    let charged = admission::charge(&mut request, &tree, None);
     kind.strategy.settle(&mut tree);
 
     let name = tree::str_at(&tree, "metadata.name");
@@ -437,9 +437,9 @@ impl NewObjectIdentity {
 
 /// Makes the write depend on the definition of a custom resource. A request can wait for a webhook while the definition is
 /// deleted. Its object would then stay in the store, and appear again with the next definition of this name.
-fn require_definition(review: &mut PluginRequest<'_>, tree: &Tree) -> ApiResult<()> {
-    let kind = review.kind;
-    let view = review.view;
+fn require_definition(request: &mut PluginRequest<'_>, tree: &Tree) -> ApiResult<()> {
+    let kind = request.kind;
+    let view = request.view;
 
     if kind.custom.is_none() {
         return Ok(());
@@ -449,11 +449,11 @@ fn require_definition(review: &mut PluginRequest<'_>, tree: &Tree) -> ApiResult<
         .find(DEFINITIONS, NO_NAMESPACE, &kind.stored_as)
         .ok_or(ApiError::NoSuchResource)?;
 
-    if entry.revision != kind.defined_at && review.context.server.codec.deleted_version(entry)?.is_some() {
+    if entry.revision != kind.defined_at && request.context.server.codec.deleted_version(entry)?.is_some() {
         return Err(definition_is_terminating(kind, tree));
     }
 
-    review.require(Precondition::AtRevision(entry.object.key.clone(), entry.revision));
+    request.require(Precondition::AtRevision(entry.object.key.clone(), entry.revision));
     Ok(())
 }
 

@@ -191,16 +191,16 @@ impl DeleteAttempt<'_> {
         let sub = Subresource::None;
         let operation = AdmissionOperation::Delete;
         let dry_run = options.dry_run;
-        let mut review = PluginRequest::new(context, kind, sub, operation, &view, dry_run, &mut admitted);
+        let mut request = PluginRequest::new(context, kind, sub, operation, &view, dry_run, &mut admitted);
 
         if admission == DeleteAdmission::Needed {
-            admission::validate(&mut review, &Tree::Null, Some(&old))?;
+            admission::validate(&mut request, &Tree::Null, Some(&old))?;
         }
 
         let planned = plan(context, kind, &old, options);
 
         if matches!(planned, DeleteAction::Remove(_)) {
-            admission::release(&mut review, &old);
+            admission::release(&mut request, &old);
         }
 
         drop(view);

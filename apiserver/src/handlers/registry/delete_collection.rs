@@ -58,7 +58,7 @@ pub(super) async fn delete_collection(
     let view = linearizable(context).await?;
     let mut effects = AdmissionEffects::default();
 
-    let mut review = PluginRequest::new(
+    let mut request = PluginRequest::new(
         context,
         kind,
         Subresource::None,
@@ -68,7 +68,7 @@ pub(super) async fn delete_collection(
         &mut effects,
     );
 
-    admission::validate(&mut review, &Tree::Null, None)?;
+    admission::validate(&mut request, &Tree::Null, None)?;
 
     let is_terminating = view
         .find("namespaces", "", context.namespace())

@@ -259,9 +259,9 @@ async fn review_eviction(
 
     // Nothing is written with these preconditions: the eviction reads the pod again.
     let mut effects = AdmissionEffects::default();
-    let mut review = PluginRequest::new(context, kind, sub, operation, &view, dry_run, &mut effects);
-    crate::handlers::admission::mutate(&mut review, wanted, None)?;
-    crate::handlers::admission::validate(&mut review, wanted, None)
+    let mut request = PluginRequest::new(context, kind, sub, operation, &view, dry_run, &mut effects);
+    crate::handlers::admission::mutate(&mut request, wanted, None)?;
+    crate::handlers::admission::validate(&mut request, wanted, None)
 }
 
 fn delete_options(wanted: &Tree) -> ApiResult<DeleteOptions> {

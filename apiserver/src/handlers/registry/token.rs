@@ -79,8 +79,8 @@ pub(super) async fn create(
         .ok_or_else(|| ApiError::not_found(&kind.group_resource, name))?;
 
     let mut effects = AdmissionEffects::default();
-    let mut review = PluginRequest::new(context, kind, sub, operation, &view, dry_run, &mut effects);
-    admission::mutate(&mut review, &mut wanted, None)?;
+    let mut request = PluginRequest::new(context, kind, sub, operation, &view, dry_run, &mut effects);
+    admission::mutate(&mut request, &mut wanted, None)?;
     let id = clock::uid(&context.server.env);
     let settings = context.server.settings.load_full();
     let tokens = &settings.tokens;

@@ -413,9 +413,9 @@ impl UpdateAttempt<'_> {
         let kind = self.kind;
         let operation = AdmissionOperation::Update;
         let dry_run = self.options.dry_run;
-        let mut review = PluginRequest::new(context, kind, self.sub, operation, view, dry_run, effects);
+        let mut request = PluginRequest::new(context, kind, self.sub, operation, view, dry_run, effects);
 
-        admission::mutate(&mut review, &mut wanted, Some(&self.old))?;
+        admission::mutate(&mut request, &mut wanted, Some(&self.old))?;
         owners::deduplicate_admitted(context, &mut wanted);
         self.keep_claim_statuses(&mut wanted);
 
@@ -429,11 +429,11 @@ impl UpdateAttempt<'_> {
 
         let now = clock::seconds(context.now);
         kind.strategy.stamp(self.sub, &mut wanted, Some(&self.old), &now);
-        admission::allocate(&mut review, &mut wanted, Some(&self.old))?;
+        admission::allocate(&mut request, &mut wanted, Some(&self.old))?;
 
         self.validate(&wanted)?;
-        admission::validate(&mut review, &wanted, Some(&self.old))?;
-        let charged = admission::charge(&mut review, &wanted, Some(&self.old));
+        admission::validate(&mut request, &wanted, Some(&self.old))?;
+        let charged = admission::charge(&mut request, &wanted, Some(&self.old));
 
         wanted = empties::settled(&kind.schema, Cow::Owned(wanted)).into_owned();
         let is_unchanged = managed::keep_times(&mut wanted, &self.old);
@@ -441,7 +441,7 @@ impl UpdateAttempt<'_> {
             deletion::finished_by_update(&wanted, &self.old) && namespace_is_finished(kind, &wanted);
 
         let consequence = if is_deleted {
-            admission::release(&mut review, &self.old);
+            admission::release(&mut request, &self.old);
             UpdateEffect::Deletion
         } else if is_unchanged {
             UpdateEffect::Nothing

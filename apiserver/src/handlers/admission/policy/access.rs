@@ -16,16 +16,16 @@ use schema::Tree;
 
 /// Checks the permissions for the parameters of a new or changed policy or binding.
 pub(in crate::handlers::admission) fn validate(
-    review: &PluginRequest<'_>,
+    request: &PluginRequest<'_>,
     object: &Tree,
     old: Option<&Tree>,
 ) -> ApiResult<()> {
-    let resource = &review.kind.resource;
+    let resource = &request.kind.resource;
 
     let is_checked = resource.group == GROUP
-        && review.sub == Subresource::None
-        && review.operation != AdmissionOperation::Delete
-        && !review
+        && request.sub == Subresource::None
+        && request.operation != AdmissionOperation::Delete
+        && !request
             .context
             .user
             .groups
@@ -38,44 +38,44 @@ pub(in crate::handlers::admission) fn validate(
 
     let (place, checked) = match resource.plural.as_str() {
         "validatingadmissionpolicies" | "mutatingadmissionpolicies" => {
-            ("paramKind", check_policy(review, object, old))
+            ("paramKind", check_policy(request, object, old))
         }
         "validatingadmissionpolicybindings" => (
             "paramRef",
-            check_binding(review, object, "validatingadmissionpolicies"),
+            check_binding(request, object, "validatingadmissionpolicies"),
         ),
         "mutatingadmissionpolicybindings" => (
             "paramRef",
-            check_binding(review, object, "mutatingadmissionpolicies"),
+            check_binding(request, object, "mutatingadmissionpolicies"),
         ),
         _ => return Ok(()),
     };
 
     checked.map_err(|why| {
         let errors = [field::forbidden(&FieldPath::new("spec").child(place), why)];
-        let (word, group) = review.kind.strategy.error_kind();
+        let (word, group) = request.kind.strategy.error_kind();
         ApiError::invalid(group, word, tree::str_at(object, "metadata.name"), &errors)
     })
 }
 
 /// Group, version and resource of a kind. What is not known must be permitted for all.
-fn place(review: &PluginRequest<'_>, kind: &ParamKind) -> (String, String, String) {
+fn place(request: &PluginRequest<'_>, kind: &ParamKind) -> (String, String, String) {
     let (group, version) = kind.version();
-    let found = kind.find(&review.context.catalog);
+    let found = kind.find(&request.context.catalog);
     let plural = found.map_or("*", |found| found.resource.plural.as_str());
     (group.to_owned(), version.to_owned(), plural.to_owned())
 }
 
-fn is_allowed(review: &PluginRequest<'_>, attributes: &RequestAttributes) -> bool {
-    let permissions = review.context.server.permissions();
+fn is_allowed(request: &PluginRequest<'_>, attributes: &RequestAttributes) -> bool {
+    let permissions = request.context.server.permissions();
 
     permissions
         .authorizer()
-        .authorize(&review.context.user, attributes)
+        .authorize(&request.context.user, attributes)
         .is_allowed()
 }
 
-fn check_policy(review: &PluginRequest<'_>, object: &Tree, old: Option<&Tree>) -> Result<(), String> {
+fn check_policy(request: &PluginRequest<'_>, object: &Tree, old: Option<&Tree>) -> Result<(), String> {
     let Some(kind) = tree::at(object, "spec.paramKind") else {
         return Ok(());
     };
@@ -85,33 +85,33 @@ fn check_policy(review: &PluginRequest<'_>, object: &Tree, old: Option<&Tree>) -
     }
 
     let kind = ParamKind::read(kind);
-    let (group, version, plural) = place(review, &kind);
+    let (group, version, plural) = place(request, &kind);
 
     let attributes = RequestAttributes {
         version,
         ..RequestAttributes::resource("get", &group, &plural)
     };
 
-    if is_allowed(review, &attributes.in_namespace("*").named("*")) {
+    if is_allowed(request, &attributes.in_namespace("*").named("*")) {
         return Ok(());
     }
 
     Err(format!(
         "user {} must have \"get\" permission on all objects of the referenced paramKind (kind={}, apiVersion={})",
-        print(&review.context.user),
+        print(&request.context.user),
         kind.kind,
         kind.api_version
     ))
 }
 
-fn check_binding(review: &PluginRequest<'_>, object: &Tree, policies: &str) -> Result<(), String> {
+fn check_binding(request: &PluginRequest<'_>, object: &Tree, policies: &str) -> Result<(), String> {
     let Some(reference) = tree::at(object, "spec.paramRef") else {
         return Ok(());
     };
 
     let name = tree::str_at(reference, "name");
     let policy_name = tree::str_at(object, "spec.policyName");
-    let policy = review.objects().get(GROUP, policies, "", policy_name);
+    let policy = request.objects().get(GROUP, policies, "", policy_name);
 
     let kind = policy
         .as_ref()
@@ -119,7 +119,7 @@ fn check_binding(review: &PluginRequest<'_>, object: &Tree, policies: &str) -> R
         .map(ParamKind::read);
 
     let all = || ("*".to_owned(), "*".to_owned(), "*".to_owned());
-    let (group, version, plural) = kind.as_ref().map_or_else(all, |kind| place(review, kind));
+    let (group, version, plural) = kind.as_ref().map_or_else(all, |kind| place(request, kind));
     let verb = if name.is_empty() { "list" } else { "get" };
 
     let attributes = RequestAttributes {
@@ -131,11 +131,11 @@ fn check_binding(review: &PluginRequest<'_>, object: &Tree, policies: &str) -> R
         .in_namespace(tree::str_at(reference, "namespace"))
         .named(name);
 
-    if is_allowed(review, &attributes) {
+    if is_allowed(request, &attributes) {
         return Ok(());
     }
 
-    let user = print(&review.context.user);
+    let user = print(&request.context.user);
 
     let rest =
         format!("and user {user} does not have \"{verb}\" permission for all groups, versions and resources");
