@@ -360,6 +360,16 @@ mod tests {
         KubeletConfiguration::parse(format!("{head}{fields}\n").as_bytes())
     }
 
+    #[test]
+    fn a_file_from_powershell_is_read() {
+        let text = "\u{feff}apiVersion: kubelet.config.k8s.io/v1beta1\r\nkind: KubeletConfiguration\r\nmaxPods: 7\r\n";
+        let utf16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, utf16).unwrap();
+
+        assert_eq!(KubeletConfiguration::read(file.path()).unwrap().max_pods, Some(7));
+    }
+
     /// The fields that Go writes although they are not set.
     const ALWAYS: &str = "crashLoopBackOff: {}\nmemorySwap: {}\ncontainerRuntimeEndpoint: ''\nimageMaximumGCAge: 0s
 shutdownGracePeriod: 0s\nshutdownGracePeriodCriticalPods: 0s\nclusterDomain: cluster.local\nhealthzBindAddress: 127.0.0.1
