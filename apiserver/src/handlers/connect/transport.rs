@@ -1,6 +1,8 @@
 //! Forwards requests to node agents and pods over HTTP/1.1, with TLS to agents.
 //! Upgraded connections are copied as raw bytes in both directions.
 //!
+//! reqwest would normalize the client's path, and cannot send a request through the tunnel of a node.
+//!
 //! Upstream: `k8s.io/apimachinery/pkg/util/proxy`.
 
 use super::location::{StreamLocation, StreamTls};
