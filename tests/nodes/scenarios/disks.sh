@@ -60,6 +60,26 @@ shows 'kept' kubectl exec third -- cat /data/file
 remove pod third
 shows '' kubectl get volumeattachments -o name
 
+# The file system itself refuses a second host, however a pod names the disk. A second device stands for that host's view.
+dumpe2fs -h "$loop" 2>/dev/null | grep -E '^Filesystem features:.* mmp ' >/dev/null
+if [ -n "${KONTIKI_FULL:-}" ]; then
+    other=$(losetup --find --show --direct-io=on disk)
+    exec 7<"$other"
+    losetup -d "$other"
+    on agent-0 ln -s "$other" /dev/disk/by-id/scsi-other
+    user holder server-0 "iscsi: {$target}"
+    shows 'kept' kubectl exec holder -- cat /data/file
+    user intruder agent-0 'fc: {wwids: [other]}'
+    shows "*$other may be mounted on another host*" kubectl events --for pod/intruder
+    exec 7<&-
+    remove pod intruder holder
+fi
+
+# Each tool would wait 11 seconds for other hosts, so the disk gets a file system without that protection.
+mkdir files
+echo kept >files/file
+mkfs.ext4 -qF -d files "$loop"
+
 # The same disk through Fibre Channel. It is not mounted with an error that needs a decision, and is repaired otherwise.
 on agent-0 ln -s "$loop" /dev/disk/by-path/pci-0000:41:00.0-fc-0x500a0982991b8dc5-lun-1
 printf 'unlink file\nssv state 0\n' | debugfs -w -f - "$loop" >/dev/null 2>&1

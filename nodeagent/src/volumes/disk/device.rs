@@ -14,6 +14,7 @@ use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
 
 use super::blank::{self, DeviceContent};
+use super::multi_mount::{self, MountProtection};
 use crate::locks::KeyedGuard;
 use crate::volumes::error::DiskError;
 use crate::volumes::program;
@@ -96,6 +97,30 @@ pub(super) async fn wait(links: &[String], scans: bool) -> Result<PathBuf, DiskE
     })
 }
 
+/// The file system that a device is mounted with, and that a blank one gets.
+#[derive(Clone, Copy)]
+pub(super) struct FileSystemChoice<'a> {
+    pub(super) name: &'a str,
+    /// Whether other hosts can reach the device.
+    pub(super) is_shared: bool,
+}
+
+impl FileSystemChoice<'_> {
+    fn format_flags(self) -> Vec<&'static str> {
+        let mut flags = Vec::new();
+
+        if self.name.starts_with("ext") {
+            flags.extend(["-F", "-m0"]);
+        }
+
+        if self.name == "ext4" && self.is_shared {
+            flags.extend(multi_mount::FORMAT_FLAGS);
+        }
+
+        flags
+    }
+}
+
 /// What happens to a device before it is mounted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Preparation {
@@ -116,10 +141,12 @@ struct DeviceUse {
 pub(super) async fn mount(
     guard: &KeyedGuard,
     device: &Path,
-    system: &str,
+    choice: FileSystemChoice<'_>,
     options: &[&str],
     path: &Path,
 ) -> Result<(), DiskError> {
+    let system = choice.name;
+
     if !system.bytes().all(|byte| byte.is_ascii_alphanumeric()) {
         return Err(DiskError::InvalidFileSystem {
             name: system.to_owned(),
@@ -134,12 +161,23 @@ pub(super) async fn mount(
         is_busy: is_busy(device),
     };
 
-    let preparation = preparation(device, content, state)?;
+    let protection = MountProtection::of(device).await;
+
+    let preparation = match preparation(device, content, state)? {
+        Preparation::Check if protection == MountProtection::Released => Preparation::Nothing,
+        other => other,
+    };
+
     let device = &*device.to_string_lossy();
 
     // A disk that is formatted in part is neither blank nor usable, so the end of the pod does not interrupt this.
     guard
-        .run_to_end(prepare(preparation, device.to_owned(), system.to_owned()))
+        .run_to_end(prepare(
+            preparation,
+            device.to_owned(),
+            system.to_owned(),
+            choice.format_flags(),
+        ))
         .await?;
 
     let all = [&["defaults"], &options[..]].concat().join(",");
@@ -164,18 +202,26 @@ pub(super) async fn mount(
         return Ok(());
     }
 
-    Ok(mounted.map(drop)?)
+    match mounted {
+        Err(error) if protection == MountProtection::NotReleased && !state.is_busy => {
+            Err(DiskError::MountedElsewhere {
+                device: device.to_owned(),
+                error: Box::new(error),
+            })
+        }
+        other => Ok(other.map(drop)?),
+    }
 }
 
-async fn prepare(preparation: Preparation, device: String, system: String) -> Result<(), DiskError> {
+async fn prepare(
+    preparation: Preparation,
+    device: String,
+    system: String,
+    format_flags: Vec<&'static str>,
+) -> Result<(), DiskError> {
     match preparation {
         Preparation::Format => {
-            let flags: &[&str] = if system.starts_with("ext") {
-                &["-F", "-m0"]
-            } else {
-                &[]
-            };
-
+            let flags: &[&str] = &format_flags;
             program::run(&format!("mkfs.{system}"), &[flags, &[&device]].concat(), &[]).await?;
             Ok(())
         }

@@ -8,6 +8,7 @@
 mod blank;
 mod device;
 mod iscsi;
+mod multi_mount;
 
 use std::path::{Path, PathBuf};
 
@@ -174,9 +175,14 @@ pub(super) async fn mount_device(
         pending_group::note(&request)?;
     }
 
+    let system = device::FileSystemChoice {
+        name: file_system(source),
+        is_shared: self::source(volume).is_some(),
+    };
+
     // Two pods must not both find the disk empty.
     let guard = request.context.shared.locks.lock(&device.to_string_lossy()).await;
-    device::mount(&guard, device, file_system(source), &options, path).await?;
+    device::mount(&guard, device, system, &options, path).await?;
 
     if is_writable {
         return Ok(());

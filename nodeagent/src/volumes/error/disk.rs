@@ -17,6 +17,11 @@ pub enum DiskError {
         portal: String,
         error: Box<ProgramError>,
     },
+    #[error("{device} may be mounted on another host; stop the pod that uses it there: {error}")]
+    MountedElsewhere {
+        device: String,
+        error: Box<ProgramError>,
+    },
     #[error("no disk was found; /dev/disk has no link {}", .links.join(" or "))]
     NotFound { links: Vec<String> },
     #[error("{name:?} is not the name of a file system")]
