@@ -46,7 +46,7 @@ use self::failure::{GENERIC_REASON, PullFailure, pull_reason};
 use self::keyring::{PullAuth, PullCredential, PullKeyring};
 use self::names::ImageNameStore;
 use self::peers::ImagePeers;
-use self::registries::PullAttempt;
+use self::registries::{PullAttempt, RegistriesConfig};
 use crate::events::{EventType, NodeEventRecorder};
 use crate::locks::KeyedLocks;
 use crate::model::backoff::RetryBackoff;
@@ -549,21 +549,8 @@ impl EnsureImageRequest<'_> {
         logins.extend_from_slice(self.provided().await);
 
         let Some(registries) = &self.images.sources.registries else {
-            // The mirrors in the runtime's own configuration get pull secrets, as they do from the kubelet.
-            let anonymous = logins.is_empty().then_some(None);
-
-            let attempt = |login| PullAttempt {
-                name: self.full.clone(),
-                mirror: None,
-                login,
-            };
-
-            return Ok(logins
-                .into_iter()
-                .map(Some)
-                .chain(anonymous)
-                .map(attempt)
-                .collect());
+            // This binds each login to the registry, so that the mirrors in the runtime's own configuration get none.
+            return Ok(RegistriesConfig::default().attempts(&self.full, &logins));
         };
 
         if registries.needs_hosts(&self.full)

@@ -625,6 +625,11 @@ impl ContainerRuntime for FakeRuntime {
 
     fn pull(&self, name: String, auth: Option<api::AuthConfig>) -> RuntimeFuture<'_, String> {
         self.apply(|state| {
+            // containerd would give such a login to every mirror.
+            if auth.as_ref().is_some_and(|auth| auth.server_address.is_empty()) {
+                return Err(not_found(&name));
+            }
+
             let password = auth.map(|auth| auth.password).unwrap_or_default();
 
             if state.registry.get(&name) != Some(&password) {
