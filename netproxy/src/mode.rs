@@ -24,6 +24,13 @@ impl ProxyMode {
     /// All modes.
     pub const ALL: [Self; 4] = [Self::Auto, Self::Ipvs, Self::Nftables, Self::Iptables];
 
+    /// The mode for a node whose NetworkPolicies another CNI plugin enforces. Calico misses some packets of IPVS, so only the user
+    /// may choose that.
+    #[must_use]
+    pub fn beside_another_plugin(self) -> Self {
+        if self == Self::Auto { Self::Nftables } else { self }
+    }
+
     /// The name of the mode on the command line.
     pub fn name(self) -> &'static str {
         match self {
@@ -78,10 +85,11 @@ pub fn choose<T>(
     requested: ProxyMode,
     open_ipvs: impl FnOnce() -> io::Result<T>,
 ) -> io::Result<(SelectedMode<T>, String)> {
-    const REQUESTED: &str = "requested with --proxy-mode";
-
     if requested == ProxyMode::Nftables {
-        return Ok((SelectedMode::Nftables, REQUESTED.to_owned()));
+        return Ok((
+            SelectedMode::Nftables,
+            "chosen by --proxy-mode or --cni none".to_owned(),
+        ));
     }
 
     if requested == ProxyMode::Iptables {
@@ -93,7 +101,7 @@ pub fn choose<T>(
 
     match (open_ipvs(), requested) {
         (Ok(ipvs), ProxyMode::Auto) => Ok((SelectedMode::Ipvs(ipvs), "the kernel supports IPVS".to_owned())),
-        (Ok(ipvs), _) => Ok((SelectedMode::Ipvs(ipvs), REQUESTED.to_owned())),
+        (Ok(ipvs), _) => Ok((SelectedMode::Ipvs(ipvs), "requested with --proxy-mode".to_owned())),
         (Err(error), ProxyMode::Auto) => Ok((
             SelectedMode::Nftables,
             format!("cannot use IPVS on this kernel: {error}"),
@@ -121,6 +129,12 @@ mod tests {
     }
 
     #[test]
+    fn beside_another_plugin_ipvs_must_be_requested() {
+        assert_eq!(ProxyMode::Auto.beside_another_plugin(), ProxyMode::Nftables);
+        assert_eq!(ProxyMode::Ipvs.beside_another_plugin(), ProxyMode::Ipvs);
+    }
+
+    #[test]
     fn the_choice_has_a_reason() {
         check(
             "auto",
@@ -134,7 +148,7 @@ mod tests {
             "error: cannot use IPVS on this kernel: no such family",
         );
 
-        let requested = "nftables: requested with --proxy-mode";
+        let requested = "nftables: chosen by --proxy-mode or --cni none";
         check("nftables", requested, requested);
         let replaced = "nftables: nftables does the work of the mode iptables";
         check("iptables", replaced, replaced);

@@ -140,6 +140,14 @@ pub struct NodeConfig {
 }
 
 impl NodeConfig {
+    fn effective_proxy_mode(&self) -> netproxy::ProxyMode {
+        if self.cni_conf_dir.is_some() {
+            self.proxy_mode
+        } else {
+            self.proxy_mode.beside_another_plugin()
+        }
+    }
+
     fn reservations(&self, cluster: &ClusterSettings) -> HostReservations {
         let mut reservations = self.profile.addressing.reservations(cluster);
 
@@ -329,7 +337,7 @@ pub(super) fn spawn(
         domain: cluster.cluster_domain.clone(),
         pod_cidrs,
         foreign_pods,
-        mode: node.proxy_mode,
+        mode: node.effective_proxy_mode(),
         settings: node.profile.proxy,
         upstreams: netproxy::dns::DnsUpstreams {
             file: resolv_conf,

@@ -28,9 +28,9 @@ END
     shows 'left sees *' get right to-left:81
 }
 
-# Calico finds out the mode when it starts.
+# With --cni none, that is the default. Calico finds out the mode when it starts.
 switch_to_nftables() {
-    for host in one two; do on $host sh -c 'echo "proxy-mode: nftables" >>/etc/kontiki/config.yaml'; done
+    for host in one two; do on $host sed -i '/^proxy-mode:/d' /etc/kontiki/config.yaml; done
     restart_kontiki
     uses nftables
     has_no_restarts kube-system
@@ -56,9 +56,9 @@ END
 
 # The container of the second host lacks what systemd mounts on a real one.
 on two sh -ec 'mount -o remount,rw /sys; mkdir /sys/fs/bpf; mount -t bpf bpf /sys/fs/bpf'
-install_server --cni none
+install_server --cni none --proxy-mode ipvs
 install_calico
-install_agent --cni none
+install_agent --cni none --proxy-mode ipvs
 start_peers
 shows '10.244.* dev cali*' ip route get "$(address left)"
 pods_connect eth0

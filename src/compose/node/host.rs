@@ -61,7 +61,8 @@ pub(super) fn spawn(
         connects_pods: bridge.is_some(),
         always_tunnels: node.always_tunnels,
         encrypts: cluster.pod_encryption,
-        prefers_ipvs: has_services && matches!(node.proxy_mode, ProxyMode::Auto | ProxyMode::Ipvs),
+        prefers_ipvs: has_services
+            && matches!(node.effective_proxy_mode(), ProxyMode::Auto | ProxyMode::Ipvs),
     };
 
     let verdict = NetworkReadiness::new(options.state_dir());
