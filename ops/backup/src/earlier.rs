@@ -159,10 +159,15 @@ impl EarlierSearch<'_> {
             time: loaded.time,
         };
 
+        // Upgrade from 0.5.0: until the commit, all backups are plain ones, and a warning would not help.
+        let warning = if store.has(Feature::EncryptedBackups) {
+            reader.unauthenticated()
+        } else {
+            None
+        };
+
         Ok(EarlierState {
-            warning: reader
-                .unauthenticated()
-                .filter(|_| store.has(Feature::EncryptedBackups)),
+            warning,
             ..self.found(view, state, reader.named()?)
         })
     }

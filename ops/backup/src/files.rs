@@ -26,7 +26,7 @@ pub(crate) enum ArchiveSink {
     Parts(ArchiveAppender),
 }
 
-/// Earlier versions read plain archives, and know no merged parts.
+/// Upgrade from 0.5.0: servers write plain archives until the commit, because that release reads no others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ArchiveFormat {
     Plain,

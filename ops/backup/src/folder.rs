@@ -68,7 +68,7 @@ pub struct Backup {
         skip_serializing_if = "std::ops::Not::not"
     )]
     pub is_archive_removed: bool,
-    /// Earlier versions write none.
+    /// The backups of earlier releases lack it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub history: Option<BackupLineage>,
     /// The volumes that `kontiki backup create` has saved with it. Its state was recorded before, and does not name their backups.
@@ -460,7 +460,7 @@ impl Backup {
         let not_described = || unreadable(damaged("it is not the snapshot that its description names"));
         let mut file = meter.reader(files::open(&path).map_err(unreadable)?);
 
-        // An earlier version that amends a description drops the id of the key.
+        // A stored description lacks the id of the key if 0.5.0 has amended it.
         let (state, key) = match SnapshotHead::read(&mut file).map_err(unreadable)? {
             SnapshotHead::Plain(_) if self.key.is_some() => return Err(not_described()),
             SnapshotHead::Plain(_) if keys.is_some_and(|keys| !keys.accepts_plain()) => {

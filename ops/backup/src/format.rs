@@ -57,7 +57,7 @@ pub(crate) struct HashingWriter<W> {
 }
 
 impl BackupEncryption {
-    /// `None` while a server of an earlier version may have to read the backup.
+    /// Upgrade from 0.5.0: `None` while a server of that release may have to read the backup.
     pub(crate) fn of(keyring: &Keyring, state: &FrozenState) -> Option<Self> {
         // A rotation may change the keyring meanwhile. A replaced backup key must not encrypt its successor.
         let carried = keyring.to_text();

@@ -53,7 +53,7 @@ pub struct BackupSchedule {
     pub every: SignedDuration,
     /// How far back a restore is possible.
     pub keep: SignedDuration,
-    /// The interval between two verifications. A schedule of an earlier version has none.
+    /// The interval between two verifications. A schedule that an early release has stored lacks it.
     #[serde(default, rename = "verifyEvery", skip_serializing_if = "Option::is_none")]
     pub verify_every: Option<SignedDuration>,
 }

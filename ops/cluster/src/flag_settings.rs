@@ -66,7 +66,7 @@ impl FlagSettings {
         let mut given = self.values.clone();
         given.extend(self.admission()?.0.settings);
 
-        // No server of an earlier version belongs to a new cluster, and none may join it and ignore its settings.
+        // A new cluster has no release to return to.
         if is_founded {
             store
                 .raise_feature_level()

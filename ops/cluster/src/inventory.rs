@@ -399,7 +399,7 @@ impl CheckedDataDir {
 
 /// The name with which the worker node of the server in a directory has run last.
 pub fn last_node(dir: &Path) -> Option<String> {
-    // An earlier version may have run since the identity was recorded.
+    // Early releases recorded no identity, and left it as it was after a rollback.
     if let Ok(pem) = std::fs::read(dir.join("pki/kubelet.crt"))
         && let Some(certificate) = CertificateSummary::from_pem(&pem)
         && let Some(name) = certificate.name.strip_prefix("system:node:")

@@ -76,7 +76,7 @@ impl Invitation {
                 .transpose()
                 .ok()?,
             uses: text(secret, "uses")?.parse().ok()?,
-            // A server of an older version counts in the Secret only.
+            // A stored token of an early release has its uses only in the Secret.
             used: text(secret, USED)?
                 .parse::<usize>()
                 .ok()?
@@ -90,7 +90,7 @@ impl Invitation {
         self.used < self.uses && self.expires.is_none_or(|expires| now < expires)
     }
 
-    /// The role is among them, so that a version without witnesses gives no keys for such a token.
+    /// The role is among them, so that no edit of the Secret makes a token for witnesses give out keys.
     fn terms(&self) -> String {
         let role = if self.is_for_witness { WITNESS } else { "" };
 
@@ -202,7 +202,7 @@ impl InvitationIssuer {
                 return Ok(InvitationUse::Ended("it has expired or is used up"));
             }
 
-            // A token of an older version gets its Lease with its first use.
+            // A stored token of an early release gets its Lease with its first use.
             if lease
                 .as_ref()
                 .map_or(!token.is_sealed(), |lease| proves("seal", &self.sealed(lease)))
@@ -245,7 +245,7 @@ impl InvitationIssuer {
             metadata["annotations"][CLAIMANT] = format!("{claimant} {}", Timestamp::now().as_second()).into();
         }
 
-        // Without its Lease, a token of an older version would be valid again.
+        // Without its Lease, a token of an early release would be valid again.
         if token.is_sealed() {
             metadata["ownerReferences"] = json!([owner]);
         }

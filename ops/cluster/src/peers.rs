@@ -30,9 +30,11 @@ use command::private_file::write_private;
 use controller_runtime::panics::{restarting, retrying};
 use kontiki_backup::schedule::BackupRunner;
 use raft_store::peers::grpc::{GrpcTransport, PEER_NAME, serve};
-use raft_store::peers::message::Envelope;
-use raft_store::peers::{BootstrapMode, Member, PeerConfig, PeerReply, PeerTransport as _, admission};
-use raft_store::{MemberId, Store};
+use raft_store::peers::message::{Envelope, ReadIndexRequest};
+use raft_store::peers::{
+    BootstrapMode, Member, PeerConfig, PeerReply, PeerRequest, PeerTransport as _, admission,
+};
+use raft_store::{FEATURE_LEVEL_MIN, MemberId, Store};
 use tokio_util::sync::CancellationToken;
 
 use crate::joining::servers::is_removed_witness;
@@ -316,6 +318,11 @@ impl ClusterPeers {
 
         while tokio::time::Instant::now() < deadline {
             for index in 0..known.len() {
+                // A server has learned the version of the cluster together with the shared files.
+                if self.is_witness() {
+                    self.check_release_of(&known[index]).await?;
+                }
+
                 match self.ask(&known[index]).await {
                     AdmissionResult::Admitted => return Ok(()),
                     AdmissionResult::Refused(why) => {
@@ -415,13 +422,34 @@ impl ClusterPeers {
             .fix(format!("to add it as a new {}, delete its data and join again: {clean}", self.noun()))
     }
 
-    async fn ask(&self, member: &Member) -> AdmissionResult {
-        let envelope = Envelope {
+    /// Refuses a member of a release before the previous one. It would admit this one, and then wait for its vote.
+    async fn check_release_of(&self, member: &Member) -> Result<(), Failure> {
+        let request = PeerRequest::ReadIndex(ReadIndexRequest {
+            envelope: Some(self.envelope(member)),
+            address: String::new(),
+        });
+
+        let calling = self.transport.call(MemberId(member.id), &member.address, request);
+
+        if let Ok(Ok(PeerReply::ReadIndex(reply))) = tokio::time::timeout(ATTEMPT_MAX, calling).await
+            && reply.feature_level < FEATURE_LEVEL_MIN
+        {
+            let why = format!("{} runs kontiki {}", member.address, reply.version);
+            return Err(crate::skew::outdated_cluster(why));
+        }
+
+        Ok(())
+    }
+
+    fn envelope(&self, to: &Member) -> Envelope {
+        Envelope {
             cluster: self.material.cluster(),
             from: self.member.0,
-            to: member.id,
-        };
+            to: to.id,
+        }
+    }
 
+    async fn ask(&self, member: &Member) -> AdmissionResult {
         let newcomer = Member {
             id: self.member.0,
             address: self.config.address.to_string(),
@@ -431,7 +459,7 @@ impl ClusterPeers {
         let calling = self.transport.call(
             MemberId(member.id),
             &member.address,
-            admission(envelope, newcomer),
+            admission(self.envelope(member), newcomer),
         );
 
         let reply = match tokio::time::timeout(ATTEMPT_MAX, calling).await {

@@ -264,16 +264,9 @@ impl<'a> NodeImageClient<'a> {
 
         let text = self.bytes(response, TEXT_BYTES_MAX).await.unwrap_or_default();
 
-        let text = match String::from_utf8_lossy(&text)
-            .replace(char::is_control, " ")
-            .trim()
-        {
-            "404 page not found" => "its agent is of an earlier version; upgrade it".to_owned(),
-            text => text.to_owned(),
-        };
-
+        let text = String::from_utf8_lossy(&text).replace(char::is_control, " ");
         let is_passed_on = [StatusCode::BAD_REQUEST, StatusCode::INSUFFICIENT_STORAGE].contains(&status);
-        let failure = self.failure(text);
+        let failure = self.failure(text.trim());
 
         Err(if is_passed_on {
             EndpointError { status, ..failure }

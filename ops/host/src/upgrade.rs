@@ -10,6 +10,7 @@ pub mod signature;
 
 use std::collections::BTreeMap;
 
+use api_objects::releases;
 use apiserver::VersionSupport;
 use command::failure::Failure;
 use jiff::Timestamp;
@@ -32,6 +33,8 @@ pub struct UpgradeFacts {
     pub servers: MemberList,
     /// The feature level that the cluster uses.
     pub level: u32,
+    /// The servers, witnesses and nodes that run a release before the previous one.
+    pub outdated: Vec<String>,
     /// The reason why a version in the cluster does not fit this one.
     pub skews: Vec<String>,
     /// The nodes that are no servers.
@@ -46,7 +49,7 @@ pub struct UpgradeFacts {
     pub disk: Option<(u64, u64)>,
     /// The result of [`of_operations`].
     pub operations: Option<HostFinding>,
-    /// The objects of a cluster whose defaults change with this version.
+    /// Upgrade from 0.5.0: the objects of a cluster whose defaults change with this version.
     pub earlier: Option<EarlierCluster>,
 }
 
@@ -169,6 +172,15 @@ impl UpgradeFacts {
             );
         }
 
+        if !self.outdated.is_empty() {
+            let message = format!(
+                "these hosts run a release before {}: {}",
+                releases::PREVIOUS,
+                self.outdated.join(", ")
+            );
+            return HostFinding::fail("versions", message, releases::REMEDY);
+        }
+
         match self.skews.first() {
             Some(skew) => HostFinding::fail(
                 "versions",
@@ -264,11 +276,10 @@ impl UpgradeFacts {
         });
 
         let server = |server: &&ListedMember| {
-            let version = match &server.version {
-                Some(version) => version,
-                None if server.reachable == Some(false) => "unreachable, version unknown",
-                None => "an earlier version",
-            };
+            let version = server
+                .version
+                .as_deref()
+                .unwrap_or("unreachable, version unknown");
 
             format!(
                 "{} {} ({version}): replace the binary, restart it, wait until `kontiki status` is healthy or unknown",
@@ -307,7 +318,7 @@ mod tests {
     fn facts() -> UpgradeFacts {
         let server = |address: &str, role| {
             json_tree::from_value(
-                json_tree::json!({"id": "1", "address": address, "role": role, "reachable": true}),
+                json_tree::json!({"id": "1", "address": address, "role": role, "reachable": true, "version": "0.5.0"}),
             )
             .unwrap()
         };
@@ -365,6 +376,7 @@ mod tests {
         silent.id = "2".into();
         silent.name = Some("second".into());
         silent.reachable = Some(false);
+        silent.version = None;
         let steps = facts.plan(Timestamp::UNIX_EPOCH).steps;
 
         assert!(
@@ -372,7 +384,21 @@ mod tests {
             "{steps:?}"
         );
 
-        assert!(steps[1].starts_with("server c (an earlier version)"), "{steps:?}");
+        assert!(steps[1].starts_with("server c (0.5.0)"), "{steps:?}");
+    }
+
+    #[test]
+    fn a_host_from_before_the_previous_release_blocks_the_upgrade() {
+        let outdated = vec!["node worker".to_owned()];
+        let plan = UpgradeFacts { outdated, ..facts() }.plan(Timestamp::UNIX_EPOCH);
+        let said = plan.findings[1].to_string();
+
+        assert!(plan.is_blocked());
+        assert!(said.contains("a release before 0.5.0: node worker"), "{said}");
+        assert!(
+            said.contains("stop all servers and start the new version"),
+            "{said}"
+        );
     }
 
     #[test]

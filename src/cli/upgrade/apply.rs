@@ -42,6 +42,7 @@ impl UpgradeApplyArgs {
     pub(super) fn run(&self, progress: &ProgressReporter) -> Result<(), Failure> {
         let key = self.public_key.as_deref().map(PublisherKey::read).transpose()?;
         let mut release = KontikiRelease::open(&self.release, self.sha256.as_deref(), key.as_ref())?;
+        run(async { super::survey::check_release(&self.fleet.connection.api()?).await })?;
         let mut fleet = self.fleet.reach(progress)?;
         self.check(&fleet, &release)?;
 
@@ -180,7 +181,12 @@ impl UpgradeApplyArgs {
             self.backup.display()
         ));
 
-        let level = self.fleet.feature_level()?.to_string();
+        // The first new server raises a lower level to that of the previous release, which is no commit.
+        let level = self
+            .fleet
+            .feature_level()?
+            .max(raft_store::FEATURE_LEVEL_MIN)
+            .to_string();
 
         pending.iter().try_for_each(|one| {
             one.login

@@ -1,7 +1,8 @@
-//! `kontiki upgrade plan`: collects the facts with requests that every version of a server answers, and prints the plan.
+//! `kontiki upgrade plan`: collects the facts with requests that the previous release answers too, and prints the plan.
 
 use std::collections::BTreeSet;
 
+use api_objects::releases;
 use api_objects::volume_operations::{LABEL, OperationSummary};
 use apiserver::VersionSupport;
 use command::failure::{Failure, FailureCode};
@@ -13,7 +14,7 @@ use kontiki_host::finding::HostFinding;
 use kontiki_host::upgrade::changes::EarlierCluster;
 use kontiki_host::upgrade::{UpgradeFacts, of_operations};
 use netproxy::views::{items, text};
-use serde::Deserialize as _;
+use raft_store::FEATURE_LEVEL_MIN;
 
 use crate::cli::api::UserClient;
 use crate::cli::member::{ConnectionFlags, OutputFormat};
@@ -28,6 +29,7 @@ pub(super) async fn run(
     api: &UserClient,
     output: OutputFormat,
 ) -> Result<(), Failure> {
+    check_release(api).await?;
     let members = connection.members()?;
 
     let mut facts = UpgradeFacts {
@@ -35,17 +37,19 @@ pub(super) async fn run(
         ..UpgradeFacts::default()
     };
 
-    // Servers of the first version have neither feature levels nor backups.
-    facts.level = members.feature_levels().await.map_or(0, |levels| levels.used);
+    let levels = members.feature_levels().await?;
+    facts.level = levels.used;
 
-    let backups: BackupReport = match members.backups(&BackupRequest::Report).await {
-        Ok(report) => report,
-        // Earlier versions show them to a kubeconfig only as a part of the status.
-        Err(_) => {
-            BackupReport::deserialize(&api.status().await.unwrap_or_default()["backups"]).unwrap_or_default()
+    for server in levels.servers {
+        if server.supported.is_some_and(|level| level < FEATURE_LEVEL_MIN) {
+            facts
+                .outdated
+                .push(format!("server {}", safe(&server.name.unwrap_or(server.address))));
         }
-    };
+    }
 
+    // Without a report, the plan asks for a backup.
+    let backups: BackupReport = members.backups(&BackupRequest::Report).await.unwrap_or_default();
     facts.backup = backups.last;
     facts.is_archived = backups.archives_to.is_some();
     let store = api.get("/kontiki/v1/store", &[]).await.unwrap_or_default();
@@ -61,6 +65,7 @@ pub(super) async fn run(
     versions(api, &mut facts).await?;
     old_apis(api, &mut facts).await?;
 
+    // Upgrade from 0.5.0: some defaults change.
     if facts.level < raft_store::Feature::UniformDefaults.level() {
         facts.earlier = Some(earlier_cluster(api).await?);
     }
@@ -91,6 +96,25 @@ pub(super) async fn run(
     } else {
         Ok(())
     }
+}
+
+/// Refuses a server of a release before the previous one, which may not answer the other requests of an upgrade.
+pub(super) async fn check_release(api: &UserClient) -> Result<(), Failure> {
+    let served = api.get("/version", &[]).await?;
+    let version = text(&served["gitVersion"]);
+
+    if !releases::is_outdated(version) {
+        return Ok(());
+    }
+
+    let what = format!(
+        "only a cluster of {} can be upgraded while it runs",
+        releases::PREVIOUS
+    );
+
+    Err(Failure::new(FailureCode::Conflict, what)
+        .why(format!("the server runs {}", safe(version)))
+        .fix(releases::REMEDY))
 }
 
 /// The warning of operations on volumes that a restart can end. A list that fails must not prevent a rollback.
@@ -198,6 +222,10 @@ async fn versions(api: &UserClient, facts: &mut UpgradeFacts) -> Result<(), Fail
     for node in items(&api.get("/api/v1/nodes", &[]).await?["items"]) {
         let name = text(&node["metadata"]["name"]);
         let version = text(&node["status"]["nodeInfo"]["kubeletVersion"]);
+
+        if releases::is_outdated(version) {
+            facts.outdated.push(format!("node {name}"));
+        }
 
         if !can_follow(version, true) {
             facts.skews.push(format!("node {name} runs {}", safe(version)));

@@ -339,10 +339,7 @@ async fn advice_follows_the_quorum(servers: &mut Servers) -> Result<()> {
 
     let said = servers.run("upgrade plan --data-dir s2", 7)?;
 
-    ensure!(
-        said.contains("s3 (unreachable, version unknown)") && !said.contains("earlier version"),
-        "{said}"
-    );
+    ensure!(said.contains("s3 (unreachable, version unknown)"), "{said}");
 
     // The first server has founded the cluster, and leads.
     servers.all[0].kill();

@@ -21,7 +21,7 @@ pub(crate) struct ArchiveAppender {
     bucket: &'static Bucket,
     prefix: Name,
     offset: u64,
-    /// `None` for an archive that earlier versions must be able to read.
+    /// Upgrade from 0.5.0: `None` for a plain archive, because that release knows no merged parts.
     tail: Option<MergeableTail>,
     /// The parts that a merged one contains, oldest first.
     replaced: VecDeque<Name>,

@@ -51,7 +51,7 @@ impl TokenUses {
             return stored;
         };
 
-        // A leader of an older version writes only the Secret.
+        // A stored token of an early release may have uses that only its Secret records.
         for node in stored.into_iter().flat_map(|stored| stored.nodes) {
             if !kept.nodes.contains(&node) {
                 kept.nodes.push(node);

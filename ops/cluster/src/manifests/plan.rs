@@ -18,8 +18,8 @@ pub(super) const NAMESPACE: &str = "kube-system";
 pub(super) const LABEL: &str = "kontiki.local/manifest";
 /// The annotation of the objects that a manifest has created. No other object is deleted, whatever a record says.
 pub(super) const CREATED: &str = "kontiki.local/created-by-manifest";
-/// The annotation with the file that has applied an object last. Only that file deletes it. Servers of earlier versions let
-/// every writer of ConfigMaps in kube-system change the records, so a record alone proves nothing.
+/// The annotation with the file that has applied an object last. Only that file deletes it. Early releases let
+/// every writer of ConfigMaps in kube-system change the records, so a stored record alone proves nothing.
 pub(super) const FILE: &str = "kontiki.local/manifest-file";
 
 /// The kinds that others need, in this order.
@@ -82,7 +82,7 @@ pub(super) struct ManifestRecord {
     pub(super) objects: BTreeSet<ObjectId>,
     /// Whether the listed version ends as a complete file does.
     is_terminated: bool,
-    /// The objects of earlier versions that are still to be deleted, and why that has not happened.
+    /// The objects of earlier versions of the file that are still to be deleted, and why that has not happened.
     pub(super) dropped: BTreeSet<ObjectId>,
     pub(super) held: String,
     pub(super) problems: Vec<String>,

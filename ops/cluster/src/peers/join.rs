@@ -20,7 +20,7 @@ use crate::clock;
 use crate::skew::{self, JoiningRole, VERSION};
 
 pub(super) const PATH: &str = "/kontiki/v1/join";
-/// The query of a member that needs only the other members. Servers of earlier versions ignore it.
+/// The query of a member that needs only the other members.
 pub(super) const WITHOUT_KEYS: &str = "keys=false";
 /// The certificate that identifies the cluster to its servers.
 const PEER_AUTHORITY: &str = "pki/peer-ca.crt";
@@ -38,7 +38,7 @@ const SHARED: [&str; 7] = [
 
 /// The shared files that a cluster has from its first rotation on.
 const ROTATED: [&str; 2] = ["pki/succession.json", "pki/peer-succession.json"];
-/// The settings of the cluster. Servers older than this file do not have it.
+/// The settings of the cluster. The data directories of early releases lack it.
 const SETTINGS: &str = crate::config::cluster::FILE;
 /// How long a server may take to answer. It may still be starting.
 const ANSWER_MAX: Duration = Duration::from_secs(60);
@@ -54,8 +54,7 @@ struct JoinBundle {
     /// The shared files by path, in base64.
     files: BTreeMap<String, String>,
     members: Vec<KnownMember>,
-    /// The version of the server. Servers older than this field do not send it.
-    #[serde(default)]
+    /// The version of the server.
     version: String,
 }
 

@@ -51,9 +51,6 @@ pub enum SummaryError {
     /// The request for the summary got no reply.
     #[error("it sends no report")]
     Silent,
-    /// The server runs a version that has no reports.
-    #[error("its version does not report them")]
-    EarlierVersion,
     /// The server replies without a summary, because it is starting or stopping.
     #[error("it is starting or stopping")]
     NotRunning,
@@ -133,7 +130,7 @@ impl PeerLinks {
 
             if times.iter().all(|other| took < *other) {
                 let milliseconds = u32::try_from(took.as_millis()).unwrap_or(u32::MAX);
-                let arrived = i64::try_from(reply.time_ms).ok().filter(|time| *time > 0);
+                let arrived = i64::try_from(reply.time_ms).ok();
                 link.skew_ms = arrived.map(|arrived| arrived - sent_ms - i64::from(milliseconds / 2));
                 link.round_trip_ms = Some(milliseconds.into());
             }
@@ -180,7 +177,6 @@ impl PeerLinks {
 
         match asking.await {
             None => Err(SummaryError::Silent),
-            Some(reply) if reply.time_ms == 0 => Err(SummaryError::EarlierVersion),
             Some(reply) if reply.summary.is_empty() => Err(SummaryError::NotRunning),
             Some(reply) => serde_json::from_slice(&reply.summary)
                 .map_err(|error| SummaryError::Unreadable(error.to_string())),

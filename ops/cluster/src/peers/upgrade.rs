@@ -200,7 +200,7 @@ fn is_other_release(version: &str) -> bool {
     version.contains("+kontiki.") && version != VERSION
 }
 
-/// A setting whose value the commit would change, because the cluster has it only as the default of the earlier version.
+/// A setting whose value the commit would change, because the cluster has it only as the default of an earlier release.
 fn unstored_default(store: &Store) -> Option<&'static str> {
     if store.has(Feature::UniformDefaults) {
         return None;
@@ -216,7 +216,7 @@ impl MembersClient {
     /// The feature levels of the cluster.
     ///
     /// # Errors
-    /// The server does not answer, or its version has no feature levels.
+    /// The server does not answer.
     pub async fn feature_levels(&self) -> Result<FeatureLevels, Failure> {
         self.ask_level(&Method::GET).await
     }
@@ -241,24 +241,9 @@ impl MembersClient {
     }
 
     async fn ask_level(&self, method: &Method) -> Result<FeatureLevels, Failure> {
-        // Every version answers this page, so a refusal of the next one is not caused by the token.
         let servers = self.list().await?;
 
-        let body = self
-            .client()
-            .ask(method, PATH, ANSWER_MAX)
-            .await
-            .map_err(|failure| {
-                if failure.code() == FailureCode::Permission as u8 && self.has_token() {
-                    return Failure::new(
-                        FailureCode::Conflict,
-                        "the server runs a version without feature levels",
-                    )
-                    .fix("upgrade and start it again, or name an upgraded server with --server");
-                }
-
-                failure
-            })?;
+        let body = self.client().ask(method, PATH, ANSWER_MAX).await?;
 
         let mut levels: FeatureLevels =
             serde_json::from_slice(&body).step("cannot read the answer of the server")?;

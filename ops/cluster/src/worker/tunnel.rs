@@ -24,7 +24,7 @@ use crate::servers::{SERVER_NAME, ServerPool};
 /// The pause before the next attempt. It doubles while no server answers.
 const PAUSE_MIN: Duration = Duration::from_millis(250);
 const PAUSE_MAX: Duration = Duration::from_secs(4);
-/// The pause after a refusal. A server of an earlier version refuses until it is upgraded.
+/// The pause after a refusal. Only an administrator can remove its cause.
 const REFUSED_PAUSE: Duration = Duration::from_secs(30);
 /// How long a server may take to answer after it has accepted the connection.
 const ANSWER_MAX: Duration = Duration::from_secs(10);

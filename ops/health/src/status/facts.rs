@@ -274,7 +274,7 @@ mod tests {
 
     #[test]
     fn what_was_not_checked_is_not_healthy() {
-        // Voters that answer (v), do not (x) or have an earlier version (e), and learners (l).
+        // Voters that answer (v), do not (x) or send an empty report (e), and learners (l).
         for (letters, has_leader, has_listed, first, health) in [
             ("", true, true, None, ClusterHealth::Healthy),
             ("v", true, true, Some("NoRecentBackup"), ClusterHealth::Healthy),
@@ -305,7 +305,7 @@ mod tests {
 
             let summaries = letters
                 .match_indices('e')
-                .map(|(index, _)| (index.to_string(), Err(SummaryError::EarlierVersion)));
+                .map(|(index, _)| (index.to_string(), Err(SummaryError::NotRunning)));
 
             let servers = MemberFacts {
                 membership: MemberList { members },

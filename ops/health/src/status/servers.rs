@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::advice::{RESTART, ServerSelector, span};
+use super::advice::{ServerSelector, span};
 use super::catalog::FindingName;
 use super::finding::HealthFinding;
 use super::summary::ServerSummary;
@@ -228,9 +228,6 @@ impl MemberFacts {
 
         if let Some(Err(why)) = summary {
             let fix = match why {
-                SummaryError::EarlierVersion => {
-                    format!("install this version, and run {}", server.run(RESTART))
-                }
                 SummaryError::NotRunning => format!("wait; if it lasts, {}", server.log()),
                 SummaryError::Silent | SummaryError::Unreadable(_) => {
                     "start it, or repair the network to it".to_owned()
@@ -692,10 +689,7 @@ mod tests {
         assert_eq!(names(|all| all.is_uncommitted = true), "UpgradeUncommitted");
 
         assert_eq!(
-            names(|all| drop(
-                all.summaries
-                    .insert("b".into(), Err(SummaryError::EarlierVersion))
-            )),
+            names(|all| drop(all.summaries.insert("b".into(), Err(SummaryError::NotRunning)))),
             "ServerNotChecked"
         );
 

@@ -1,4 +1,4 @@
-//! Names the objects that behave differently after an upgrade from a version in which a default depended on the cluster's past.
+//! Upgrade from 0.5.0: names the objects that behave differently, because in that release a default depended on the cluster's past.
 
 use std::collections::BTreeMap;
 

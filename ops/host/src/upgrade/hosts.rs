@@ -64,7 +64,7 @@ pub fn list(servers: &MemberList, nodes: &[Value]) -> Vec<UpgradeHost> {
             .rsplit_once(':')
             .map(|(host, _)| host.trim_matches(['[', ']']).to_owned());
 
-        // Servers of earlier versions publish no name.
+        // A server that has just joined has not published its name yet.
         let is_own = |node: &UpgradeHost| {
             member
                 .name
@@ -245,7 +245,7 @@ impl UpgradeHost {
             _ => Err(refusal
                 .why("`kontiki upgrade apply` has not installed its present program")
                 .fix(format!(
-                    "install the earlier version there yourself, and add --skip {}",
+                    "install the previous version there yourself, and add --skip {}",
                     self.name
                 ))),
         }

@@ -1,6 +1,6 @@
 //! Runs the steps of `steps.sh` as root on a host: through SSH, or directly on this machine.
 //!
-//! SSH also reaches hosts of earlier versions and hosts whose service does not start, and no permission in the API lets a
+//! SSH also reaches hosts of the previous release and hosts whose service does not start, and no permission in the API lets a
 //! user replace the program of a host.
 
 use std::io::{BufRead as _, BufReader};

@@ -286,7 +286,7 @@ impl ServerKeys {
             in_history(&self.store, &server).step("cannot read the history")?,
         );
 
-        // A server of an earlier version would take a backup key for an unused one, and order its removal.
+        // Upgrade from 0.5.0: its servers would take a backup key for an unused one, and order its removal.
         let backup_keys = ids.iter().filter(|id| is_backup_key(id));
         merge(
             &mut needs,

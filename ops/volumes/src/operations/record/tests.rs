@@ -1,4 +1,4 @@
-//! Records as version 0.3.0 writes them. Its servers may run beside those of this version, and read what these write.
+//! Records as version 0.3.0 writes them. A store may still have them, and the previous release reads what this one writes.
 
 use super::*;
 
