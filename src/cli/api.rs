@@ -1,5 +1,6 @@
 //! The requests of commands in the JSON of the API, and the objects that their words name.
 
+use std::path::Path;
 use std::time::Duration;
 
 use clap::Args;
@@ -7,6 +8,7 @@ use command::failure::{Failure, FailureCode, FailureContext};
 use http::{Method, Request, header};
 use hyper::body::Bytes;
 use json_tree::Value;
+use kontiki_cluster::administration::read_key;
 use kontiki_cluster::kubeconfig::{ANSWER_MAX, KubeconfigClient, StreamedBody};
 use netproxy::views::{items, text};
 
@@ -237,6 +239,17 @@ impl UserClient {
 
         Ok(all)
     }
+}
+
+/// The client of the administrator, with the keys in the data directory of a server.
+pub(super) fn administrator(url: &str, data_dir: &Path) -> Result<KubeconfigClient, Failure> {
+    let read = |name| read_key(&data_dir.join("server"), name);
+    let certificate = read("pki/admin.crt")?;
+    let key = read("pki/admin.key")?;
+    let authority = read("pki/ca.crt")?;
+
+    KubeconfigClient::with_keys(url, [&authority, &certificate, &key])
+        .step("cannot use the keys of the administrator")
 }
 
 pub(super) fn parse(body: &[u8]) -> Result<Value, Failure> {

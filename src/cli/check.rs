@@ -16,7 +16,7 @@ use kontiki_host::check::{IntendedUse, check, refusal, repair};
 use kontiki_host::finding::HostFinding;
 use kontiki_host::role::ServiceRole;
 
-use super::api::UserClient;
+use super::api::{UserClient, administrator};
 use super::member::OutputFormat;
 use super::table::{cell, table};
 
@@ -146,10 +146,8 @@ impl CheckArgs {
         }
 
         let extends_tokens = run(async {
-            let api = UserClient::administrator(
-                &kontiki_cluster::config::own_url::find(data_dir, &settings),
-                &own,
-            )?;
+            let url = kontiki_cluster::config::own_url::find(data_dir, &settings);
+            let api = UserClient::of(administrator(&url, data_dir)?);
 
             let (_, stored) = super::settings::stored(&api).await?;
             let value = stored["data"]["extend-token-expiration"].as_str();
