@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mvcc::Revision;
-use proto::peer::{HistoryReply, HistoryRequest};
+use proto::peer::{HistoryReply, HistoryRequest, KeptRequest};
 
-use crate::history::{History, IncomingGeneration, PageOutcome};
+use crate::history::{History, IncomingGeneration, IncomingKept, PageOutcome};
 use crate::replica::transport::{PeerRefusal, PeerReply, PeerRequest};
 use crate::replica::{PeerClient, Replica};
 
@@ -42,8 +42,16 @@ pub(crate) async fn answer(
     request: &HistoryRequest,
 ) -> Result<HistoryReply, PeerRefusal> {
     let until = Revision(request.until);
+    let kept = request.kept;
 
     let page = blocking(move || {
+        if let Some(kept) = kept {
+            return Ok(HistoryReply {
+                kept: history.kept_page(kept)?.into(),
+                ..HistoryReply::default()
+            });
+        }
+
         let reader = history.reader();
 
         if reader.now().revision() < until {
@@ -80,6 +88,21 @@ async fn ask_all(history: &Arc<History>, replica: &Replica) -> bool {
 }
 
 async fn copy_from(history: &Arc<History>, other: &PeerClient) -> io::Result<()> {
+    copy_generations(history, other).await?;
+
+    for incoming in IncomingKept::missing(history) {
+        let mut unfinished = Some(incoming);
+
+        while let Some(copy) = unfinished {
+            let page = fetch(other, Revision::ZERO, Some(copy.wanted())).await?;
+            unfinished = blocking(move || copy.take(&page.kept)).await?;
+        }
+    }
+
+    Ok(())
+}
+
+async fn copy_generations(history: &Arc<History>, other: &PeerClient) -> io::Result<()> {
     let mut unfinished = None;
 
     loop {
@@ -87,25 +110,31 @@ async fn copy_from(history: &Arc<History>, other: &PeerClient) -> io::Result<()>
         let next = blocking(move || Ok(unfinished.or_else(|| IncomingGeneration::begin(&history))));
         let Some(copy) = next.await? else { return Ok(()) };
 
-        let request = HistoryRequest {
-            envelope: other.envelope(),
-            until: copy.wanted().0,
-        };
-
-        let reply = other
-            .call(PeerRequest::History(request), PAGE_WAIT_MAX)
-            .await
-            .map_err(io::Error::other)?;
-
-        let PeerReply::History(page) = reply else {
-            return Err(io::Error::other("the reply is no history"));
-        };
+        let page = fetch(other, copy.wanted(), None).await?;
 
         unfinished = match blocking(move || copy.take(page)).await? {
             PageOutcome::Incomplete(copy) => Some(copy),
             PageOutcome::Complete => None,
             PageOutcome::NotNeeded => return Ok(()),
         };
+    }
+}
+
+async fn fetch(other: &PeerClient, until: Revision, kept: Option<KeptRequest>) -> io::Result<HistoryReply> {
+    let request = HistoryRequest {
+        envelope: other.envelope(),
+        until: until.0,
+        kept,
+    };
+
+    let reply = other
+        .call(PeerRequest::History(request), PAGE_WAIT_MAX)
+        .await
+        .map_err(io::Error::other)?;
+
+    match reply {
+        PeerReply::History(page) => Ok(page),
+        _ => Err(io::Error::other("the reply is no history")),
     }
 }
 

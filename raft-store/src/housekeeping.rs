@@ -110,14 +110,21 @@ pub(crate) struct CompactionPlanner {
 }
 
 impl CompactionPlanner {
-    /// The compaction that is due, if any.
+    /// The compaction that is due, if any. While the history on disk waits for space, only the state can bring its recent changes
+    /// through a restart, so they go only for their size.
     pub(crate) fn plan(
         &mut self,
         now: Duration,
         history: &RecentHistory,
         limits: &StoreLimits,
+        waits_for_space: bool,
     ) -> Option<Revision> {
-        let aged = self.aged(now, history.newest(), limits.history_age_max);
+        let mut aged = self.aged(now, history.newest(), limits.history_age_max);
+
+        if waits_for_space {
+            aged = None;
+        }
+
         let over_bytes = history.bytes() > limits.history_bytes_max + limits.history_bytes_max / SLACK;
         let over_changes = history.len() > limits.history_changes_max + limits.history_changes_max / SLACK;
 
@@ -223,7 +230,7 @@ mod tests {
         let mut retention = CompactionPlanner::default();
 
         for (seconds, changes, due) in table {
-            let planned = retention.plan(Duration::from_secs(*seconds), &history(*changes), &LIMITS);
+            let planned = retention.plan(Duration::from_secs(*seconds), &history(*changes), &LIMITS, false);
 
             assert_eq!(
                 planned,
@@ -280,8 +287,11 @@ mod tests {
             ..LIMITS
         };
 
-        let due = CompactionPlanner::default().plan(Duration::ZERO, &history(341), &limits);
-        assert_eq!(due, Some(Revision(21)));
+        for waits_for_space in [false, true] {
+            let due =
+                CompactionPlanner::default().plan(Duration::ZERO, &history(341), &limits, waits_for_space);
+            assert_eq!(due, Some(Revision(21)));
+        }
     }
 
     #[test]

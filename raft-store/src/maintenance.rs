@@ -8,6 +8,7 @@ use tokio::time::Instant;
 
 use crate::env::Env;
 use crate::error::ProposeError;
+use crate::history::History;
 use crate::housekeeping::{CompactionPlanner, MARK_INTERVAL, StoreLimits};
 use crate::machine::PublishedState;
 use crate::proposal::{ProposalPatience, proposal_id};
@@ -29,6 +30,7 @@ pub(crate) struct StoreMaintenance {
     pub(crate) replica: Replica,
     pub(crate) shared: Arc<PublishedState>,
     pub(crate) space: Option<Arc<DiskSpace>>,
+    pub(crate) history: Arc<History>,
 }
 
 impl StoreMaintenance {
@@ -39,6 +41,7 @@ impl StoreMaintenance {
             replica,
             shared,
             space,
+            history,
         } = self;
 
         let mut retention = CompactionPlanner::default();
@@ -51,7 +54,13 @@ impl StoreMaintenance {
             tokio::time::sleep(HOUSEKEEPING_INTERVAL).await;
             applied.mark_unchanged();
             let limits = limits.for_state(shared.state().view());
-            let due = retention.plan(env.clock.now(), shared.state().history(), &limits);
+            let waits_for_space = history.waits_for_space();
+            let due = retention.plan(
+                env.clock.now(),
+                shared.state().history(),
+                &limits,
+                waits_for_space,
+            );
 
             if let Some(at) = due.filter(|_| replica.leads().is_some()) {
                 let command = Command::new(proposal_id(&env), CommandBody::Compact(at));

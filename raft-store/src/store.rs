@@ -206,10 +206,21 @@ impl Store {
                 spawn("the handover", handing_over.boxed());
             }
 
+            // Only clients read the history, and a witness has none.
+            let has_history_on_disk = space.is_some() && !replica.is_witness();
+
+            let history_dir = match options.data_dir {
+                Some(dir) if has_history_on_disk => Some(dir.join(history::FOLDER)),
+                _ => None,
+            };
+
+            let history = Arc::new(History::open(history_dir, shared.clone(), env.clock.clone()));
+
             let maintenance = StoreMaintenance {
                 replica: replica.clone(),
                 shared: shared.clone(),
                 space: space.clone(),
+                history: history.clone(),
             };
 
             spawn(
@@ -222,18 +233,10 @@ impl Store {
                 spawn("the check of free space", watching.boxed());
             }
 
-            // Only clients read the history, and a witness has none.
-            let has_history_on_disk = space.is_some() && !replica.is_witness();
-
-            let history_dir = match options.data_dir {
-                Some(dir) if has_history_on_disk => Some(dir.join(history::FOLDER)),
-                _ => None,
-            };
-
-            let history = Arc::new(History::open(history_dir, shared.clone(), env.clock.clone()));
-
             if has_history_on_disk {
-                spawn("the history on disk", history.clone().keep().boxed());
+                let member = replica.clone();
+                let is_alone = move || member.other_servers().is_empty();
+                spawn("the history on disk", history.clone().keep(is_alone).boxed());
 
                 let copying = backfill::keep_complete(history.clone(), replica.clone());
                 spawn("the copy of the history", copying.boxed());

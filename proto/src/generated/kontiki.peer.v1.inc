@@ -159,6 +159,20 @@ pub struct HistoryRequest {
     /// The newest revision that is wanted.
     #[prost(uint64, tag = "2")]
     pub until: u64,
+    /// Asks for a part of the files of kept changes instead.
+    #[prost(message, optional, tag = "3")]
+    pub kept: ::core::option::Option<KeptRequest>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeptRequest {
+    /// Whether the deletions are wanted, or all changes.
+    #[prost(bool, tag = "1")]
+    pub is_for_deletions: bool,
+    /// The number of the data file that the table names. Absent for the table itself.
+    #[prost(uint64, optional, tag = "2")]
+    pub data_file: ::core::option::Option<u64>,
+    #[prost(uint64, tag = "3")]
+    pub offset: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HistoryReply {
@@ -173,6 +187,9 @@ pub struct HistoryReply {
     /// Length-delimited kontiki.store.v1.PastChange messages, oldest first.
     #[prost(bytes = "bytes", tag = "3")]
     pub changes: ::prost::bytes::Bytes,
+    /// The answer to `kept`. Empty if the member has none, or does not know that field.
+    #[prost(bytes = "bytes", tag = "4")]
+    pub kept: ::prost::bytes::Bytes,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SummaryRequest {

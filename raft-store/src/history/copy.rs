@@ -10,13 +10,14 @@ use mvcc::Revision;
 use proto::peer::HistoryReply;
 
 use super::generation::{HistoryGeneration, RevisionRange};
+use super::kept::KeptKind;
 use super::mark::RevisionTime;
 use super::reader::HistoryReader;
 use super::record::{HistoryRecord, StorableChange as _, damaged};
 use super::{FREE_BYTES_MIN, History, micros};
 
 /// A page ends with the record that exceeds this size.
-const PAGE_BYTES: usize = 1 << 20;
+pub(super) const PAGE_BYTES: usize = 1 << 20;
 
 /// A generation that is being received. It is removed if it is dropped before it is complete.
 pub(crate) struct IncomingGeneration {
@@ -84,6 +85,7 @@ impl HistoryReader {
             after: after.0,
             start_time_us,
             changes: encoded.concat().into(),
+            ..HistoryReply::default()
         })
     }
 }
@@ -93,17 +95,15 @@ impl IncomingGeneration {
     pub(crate) fn begin(history: &Arc<History>) -> Option<Self> {
         let _writing = history.writing.lock();
         let oldest = history.oldest();
-        let retention = history.retention();
-        let is_behind = history.inventory().is_behind;
+        let generation_bytes = history.retention().bytes / u64::from(super::GENERATIONS);
+        let dir = history.dir.as_deref()?;
 
-        let is_wanted = oldest.revision > Revision::ZERO
-            && !is_behind
-            && history.now_us() - oldest.time_us < micros(retention.age)
-            && history.has_room_for(retention.bytes / u64::from(super::GENERATIONS));
-
-        let dir = history.dir.as_deref().filter(|_| is_wanted)?;
+        if !history.lacks_older() || !history.has_room_for(generation_bytes, history.copied_bytes_max()) {
+            return None;
+        }
 
         // One of them may have the name that the copy gets.
+        history.inventory().drop_stranded();
         history.remove_dropped(dir);
 
         let generation = Some(Arc::new(HistoryGeneration::at(HistoryGeneration::folder(
@@ -133,7 +133,7 @@ impl IncomingGeneration {
         let _writing = history.writing.lock();
         let generation = self.generation.clone().expect("a complete copy takes no page");
 
-        if after >= self.wanted() || !history.has_room_for(generation.bytes()) {
+        if after >= self.wanted() || !history.has_room_for(generation.bytes(), history.copied_bytes_max()) {
             return Ok(PageOutcome::NotNeeded);
         }
 
@@ -201,14 +201,33 @@ impl Drop for IncomingGeneration {
 }
 
 impl History {
-    /// Whether the limits and the disk allow further files of this size.
-    fn has_room_for(&self, bytes: u64) -> bool {
-        let retention = self.retention();
-        let is_failing = self.is_failing();
+    /// Whether the retention reaches further back than the generations, and older changes could be added.
+    pub(super) fn lacks_older(&self) -> bool {
+        let oldest = self.oldest();
+        let is_behind = self.inventory().is_behind;
 
-        retention.keeps_any()
-            && !is_failing
-            && self.bytes().saturating_add(bytes) <= retention.fitting_bytes()
+        oldest.revision > Revision::ZERO
+            && !is_behind
+            && self.now_us() - oldest.time_us < micros(self.retention().age)
+    }
+
+    /// The size up to which generations are copied. The kept changes of the sender count only together with all of its
+    /// generations, so a member that lacks them also uses the room for growth. Its next write makes that room again.
+    fn copied_bytes_max(&self) -> u64 {
+        let retention = self.retention();
+
+        if self.kept(KeptKind::Deletions).is_some() {
+            retention.fitting_bytes()
+        } else {
+            retention.bytes
+        }
+    }
+
+    /// Whether a limit for all files and the disk allow further files of this size.
+    pub(super) fn has_room_for(&self, bytes: u64, bytes_max: u64) -> bool {
+        self.retention().keeps_any()
+            && !self.is_failing()
+            && self.bytes().saturating_add(bytes) <= bytes_max
             && self
                 .dir
                 .as_deref()

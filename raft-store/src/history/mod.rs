@@ -3,7 +3,8 @@
 //!
 //! A change is kept with the version that it replaced. The version of an object at a revision is therefore in its first change
 //! after that revision, or else in the state. This needs every change since then: a member that has missed some, for example
-//! because it received a snapshot, begins its history again, and then copies the older part from the other members.
+//! because it received a snapshot, begins its history again, and then copies the older part from the other members. A member
+//! without others adds its older part to the kept changes, in which single objects can be read across a gap.
 //!
 //! ```text
 //! kept        generations on disk           recent, in memory
@@ -39,6 +40,7 @@ use crate::volume::MountedFileSystem;
 use aging::DateOffsets;
 pub(crate) use copy::{IncomingGeneration, PageOutcome};
 use generation::{HistoryGeneration, RevisionRange};
+pub(crate) use kept::IncomingKept;
 use kept::{KeptChanges, KeptKind};
 pub use mark::RevisionTime;
 use reader::OlderHistory;
@@ -103,6 +105,10 @@ struct HistoryInventory {
     /// By their kind. They count only while they reach up to the oldest generation.
     kept: [Option<Arc<KeptChanges>>; 2],
     backlog: Option<RetirementBacklog>,
+    /// The generations before a gap, oldest first. The next write keeps their changes, unless other members have them.
+    stranded: Vec<(RevisionRange, Arc<HistoryGeneration>)>,
+    /// Whether the cluster has no other member with a history.
+    is_alone: bool,
     /// Whether the kept changes still lack those of a backlog.
     is_behind: bool,
     /// Grows whenever all files are given up.
@@ -127,7 +133,7 @@ enum WriteOutcome {
     Written,
     /// The files stay, and the recent changes wait for room.
     NoSpace,
-    /// The files are given up.
+    /// The history begins again.
     Failed,
 }
 
@@ -178,11 +184,20 @@ impl History {
         self.inventory().last_write != WriteOutcome::Written
     }
 
+    /// Whether the recent changes wait in memory for room on the disk.
+    pub(crate) fn waits_for_space(&self) -> bool {
+        self.inventory().last_write == WriteOutcome::NoSpace
+    }
+
     /// The size of the files.
     pub fn bytes(&self) -> u64 {
         let inventory = self.inventory();
         let waiting = inventory.backlog.iter().flat_map(|backlog| &backlog.generations);
-        let generations: Vec<_> = waiting.chain(&inventory.generations).cloned().collect();
+        let generations: Vec<_> = waiting
+            .chain(&inventory.stranded)
+            .chain(&inventory.generations)
+            .cloned()
+            .collect();
         let kept = inventory.kept.clone();
         drop(inventory);
 
@@ -248,8 +263,9 @@ impl History {
 
         {
             let (mut inventory, _) = history.look();
+            inventory.is_alone = true;
 
-            // Files that are ahead of the log describe changes that are lost. The next start finds a gap, and removes them.
+            // Files that are ahead of the log describe changes that are lost. The next start finds a gap.
             let Some(seen) = inventory.seen.as_mut().filter(|seen| seen.revision == revision) else {
                 return;
             };
@@ -261,12 +277,15 @@ impl History {
     }
 
     /// Follows the state and writes its changes. Never returns.
-    pub(crate) async fn keep(self: Arc<Self>) {
+    pub(crate) async fn keep(self: Arc<Self>, is_alone: impl Fn() -> bool) {
         let mut applied = self.shared.applied();
         let mut writing = None::<tasks::BlockingWork<()>>;
         let mut tidied = tokio::time::Instant::now();
 
         loop {
+            let has_no_others = is_alone();
+            self.inventory().is_alone = has_no_others;
+
             let age = if self.is_failing() { RETRY_AGE } else { WRITE_AGE };
             let _ = tokio::time::timeout(age, applied.changed()).await;
             tokio::time::sleep(LOOK_PAUSE).await;
@@ -403,7 +422,15 @@ impl History {
             self.retire(dir, affordable);
             self.offsets().save(dir)
         } else {
-            self.inventory().drop_files();
+            let mut inventory = self.inventory();
+
+            if inventory.is_alone && retention.keeps_any() {
+                inventory.strand_files();
+            } else {
+                inventory.drop_files();
+            }
+
+            drop(inventory);
             self.offsets().remove(dir)
         };
 
@@ -516,7 +543,7 @@ impl HistoryRetention {
 }
 
 impl HistoryInventory {
-    /// Finds the generations in a directory. Those before a gap, and those that were never completed, are dropped.
+    /// Finds the generations in a directory. Those before a gap are stranded, and those that were never completed are removed.
     fn read(dir: &Path) -> Self {
         let mut folders: Vec<PathBuf> = std::fs::read_dir(dir)
             .into_iter()
@@ -541,7 +568,7 @@ impl HistoryInventory {
             };
 
             if inventory.seen != Some(extent.from) {
-                inventory.drop_files();
+                inventory.strand_files();
             }
 
             inventory.generations.push((extent, generation));
@@ -549,10 +576,7 @@ impl HistoryInventory {
             inventory.seen = Some(extent.until);
         }
 
-        let oldest = inventory.oldest().revision;
-
-        let kept = KeptKind::ALL
-            .map(|kind| KeptChanges::open(dir, kind).filter(|kept| kept.until().revision >= oldest));
+        let kept = KeptKind::ALL.map(|kind| KeptChanges::open(dir, kind));
 
         // The kept changes are ahead if all generations have left for them, or were about to.
         if let Some(until) = kept.iter().flatten().map(KeptChanges::until).max()
@@ -624,7 +648,7 @@ impl HistoryInventory {
                 time_us,
             };
 
-            self.drop_files();
+            self.strand_files();
             self.recent = VecDeque::new();
             self.recent_bytes = 0;
             self.recent_from = start;

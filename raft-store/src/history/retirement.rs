@@ -1,5 +1,5 @@
 //! Removes what exceeds the retention, or the room on the disk. Changes that go before their age are [kept](super::kept) within
-//! the share of their namespace.
+//! the share of their namespace. So are those before a gap, if no other member has them.
 
 use std::io;
 use std::panic::AssertUnwindSafe;
@@ -49,22 +49,37 @@ impl HistoryInventory {
         self.is_behind = true;
     }
 
+    /// Sets all generations aside, because the next ones will not continue them.
+    pub(super) fn strand_files(&mut self) {
+        if let Some(backlog) = self.backlog.take() {
+            self.stranded.extend(backlog.generations);
+        }
+
+        self.stranded.append(&mut self.generations);
+        self.is_behind = false;
+    }
+
+    /// Gives up everything before a gap.
+    pub(super) fn drop_stranded(&mut self) {
+        let stranded = self.stranded.drain(..).map(|(_, generation)| generation);
+        self.dropped.extend(stranded);
+
+        if self.is_behind {
+            return;
+        }
+
+        let oldest = self.oldest().revision;
+
+        for kept in &mut self.kept {
+            kept.take_if(|kept| kept.until().revision < oldest);
+        }
+    }
+
     /// Gives up everything on the disk.
     pub(super) fn drop_files(&mut self) {
-        let waiting = self
-            .backlog
-            .take()
-            .into_iter()
-            .flat_map(|backlog| backlog.generations);
-
-        self.dropped.extend(
-            waiting
-                .chain(self.generations.drain(..))
-                .map(|(_, generation)| generation),
-        );
-
+        self.strand_files();
+        self.drop_stranded();
         self.kept = Default::default();
-        self.is_behind = false;
         self.incarnation += 1;
     }
 }
@@ -130,19 +145,69 @@ impl History {
         }
 
         self.retire_backlog(dir, retention);
-        let mut inventory = self.inventory();
-        let oldest = inventory.oldest().revision;
-        let is_behind = inventory.is_behind;
 
-        for kept in &mut inventory.kept {
-            kept.take_if(|kept| {
-                kept.until().time_us < expired_us || (kept.until().revision < oldest && !is_behind)
-            });
+        for kept in &mut self.inventory().kept {
+            kept.take_if(|kept| kept.until().time_us < expired_us);
+        }
+
+        self.span_gap(dir, retention);
+    }
+
+    /// Lets the kept changes reach up to the oldest generation again, with a record of what they lack.
+    fn span_gap(&self, dir: &Path, retention: HistoryRetention) {
+        let mut inventory = self.inventory();
+
+        if !inventory.is_alone {
+            inventory.drop_stranded();
+            return;
+        }
+
+        if inventory.is_behind || !inventory.stranded.is_empty() {
+            return;
+        }
+
+        let oldest = inventory.oldest();
+        let incarnation = inventory.incarnation;
+        drop(inventory);
+
+        let nothing = RevisionRange {
+            from: oldest,
+            until: oldest,
+        };
+
+        for kind in KeptKind::ALL {
+            if self
+                .kept(kind)
+                .is_some_and(|kept| kept.until().revision < oldest.revision)
+            {
+                self.extend_kept(dir, (kind, incarnation), nothing, retention, &|_| Ok(()));
+            }
+        }
+    }
+
+    /// Keeps the changes of the generations before a gap. The copy of another member is better, because it has no gap.
+    fn retire_stranded(&self, dir: &Path, retention: HistoryRetention) {
+        let mut inventory = self.inventory();
+
+        if !inventory.is_alone {
+            inventory.drop_stranded();
+        }
+
+        let stranded = std::mem::take(&mut inventory.stranded);
+        let incarnation = inventory.incarnation;
+        drop(inventory);
+
+        for (extent, generation) in stranded {
+            self.keep_generation(dir, incarnation, extent, &generation, retention);
+            generation.remove();
         }
     }
 
     /// Writes what is kept of the history that [`HistoryInventory::shed`] has given up. It waits in memory for a full disk.
     pub(super) fn retire_backlog(&self, dir: &Path, retention: HistoryRetention) {
+        // They are older, and the kept changes grow only at their end.
+        self.retire_stranded(dir, retention);
+
         let has_room = self.free_bytes(dir) >= WRITING_FREE_BYTES_MIN;
 
         let (backlog, incarnation) = {
@@ -220,7 +285,7 @@ impl History {
         }
     }
 
-    /// Extends the kept changes of one kind by those of an extent. After a failure they would have a gap, so they are given up.
+    /// Extends the kept changes of one kind by those of an extent. After a failure they lack that extent.
     fn extend_kept(
         &self,
         dir: &Path,
@@ -245,7 +310,13 @@ impl History {
             }
             Err(error) => {
                 tracing::warn!(%error, ?kind, "failed to keep an older part of the history");
-                None
+
+                // If nothing was to be added, their own files are damaged.
+                if extent.from == extent.until {
+                    None
+                } else {
+                    earlier
+                }
             }
         };
 
@@ -278,7 +349,7 @@ impl History {
         }
     }
 
-    fn kept(&self, kind: KeptKind) -> Option<Arc<KeptChanges>> {
+    pub(super) fn kept(&self, kind: KeptKind) -> Option<Arc<KeptChanges>> {
         self.inventory().kept[kind as usize].clone()
     }
 }

@@ -1,6 +1,7 @@
 //! The history against a model that keeps every state.
 
 mod dates;
+mod gaps;
 mod sharing;
 mod undeleting;
 

@@ -14,8 +14,8 @@ use std::path::Path;
 
 use bytes::{Buf as _, BufMut as _, Bytes};
 use mvcc::{
-    ChangeKind, Command, CommandBody, HashForm, ProposalId, Revision, StateHash, StoreState, Term,
-    Transaction, View, WriteOperation,
+    ChangeKind, Command, CommandBody, CommandOutcome, HashForm, ProposalId, Revision, StateHash, StoreState,
+    Term, Transaction, View, WriteOperation,
 };
 use prost::Message as _;
 
@@ -182,6 +182,17 @@ impl FrozenState {
         }
 
         Ok(Self(state))
+    }
+
+    /// The state after a further transaction; `None` if that is refused.
+    pub fn with(&self, transaction: Transaction) -> Option<Self> {
+        let mut state = self.without_history();
+        let command = Command::new(ProposalId(0), CommandBody::Transact(transaction));
+
+        match state.apply(&command, Term(0)).outcome {
+            CommandOutcome::Applied { .. } => Some(Self(state)),
+            CommandOutcome::Refused { .. } => None,
+        }
     }
 
     /// The state at a revision of the history.

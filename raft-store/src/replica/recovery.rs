@@ -200,7 +200,21 @@ impl StoppedMember {
     ///
     /// # Errors
     /// The data cannot be written.
-    pub fn force_new_cluster(mut self, id: MemberId) -> io::Result<Revision> {
+    pub fn force_new_cluster(self, id: MemberId) -> io::Result<Revision> {
+        self.continue_alone(id, Revision::ZERO)
+    }
+
+    /// Like [`Self::force_new_cluster`], but continues at `wanted` if that is above the revision of this member.
+    ///
+    /// # Errors
+    /// The data cannot be written.
+    pub fn continue_alone(mut self, id: MemberId, wanted: Revision) -> io::Result<Revision> {
+        let revision = if wanted > self.revision() {
+            wanted
+        } else {
+            Revision(self.revision().0 + REVISION_GAP)
+        };
+
         let last = convert::position(&self.last);
 
         let term = last
@@ -215,8 +229,7 @@ impl StoppedMember {
         };
 
         let position = convert::read_position(next);
-        let contents = self.alone(id, position)?;
-        let revision = contents.state.revision();
+        let contents = self.alone(id, position, revision)?;
         self.snapshots.save(&contents)?;
 
         self.log.commit(vec![
@@ -236,9 +249,8 @@ impl StoppedMember {
     }
 
     /// The state of the new cluster. No watch continues in it, because the revision of a client may belong to a lost write.
-    fn alone(&self, id: MemberId, position: LogId) -> io::Result<SnapshotContents> {
+    fn alone(&self, id: MemberId, position: LogId, revision: Revision) -> io::Result<SnapshotContents> {
         let state = &self.contents.state;
-        let revision = Revision(state.revision().0 + REVISION_GAP);
         let entries = state.view().entries().cloned();
         let state = StoreState::restored(state.feature_level(), revision, revision, entries, []);
 

@@ -24,7 +24,7 @@ use crate::history::record::{HistoryRecord, StorableChange as _, damaged};
 use crate::space;
 use crate::volume::{FILE_MODE, MountedFileSystem};
 
-const TABLE: &str = "table";
+pub(super) const TABLE: &str = "table";
 /// A block ends with the change that exceeds this size before compression.
 const BLOCK_BYTES: usize = 128 << 10;
 /// All unfinished blocks are written when they have this size together.
@@ -32,8 +32,8 @@ const UNFINISHED_BYTES_MAX: usize = 8 << 20;
 
 /// The kept changes as they were committed. They never change; a [`KeptDraft`] makes the next ones.
 pub(in crate::history) struct KeptChanges {
-    data: Arc<File>,
-    table: KeptTable,
+    pub(super) data: Arc<File>,
+    pub(super) table: KeptTable,
     /// The size that the blocks are counted with, and the time of the oldest.
     bytes: u64,
     oldest_us: i64,
@@ -80,11 +80,11 @@ pub(in crate::history) fn remove(folder: &Path) {
     }
 }
 
-fn data_path(folder: &Path, number: u64) -> PathBuf {
+pub(super) fn data_path(folder: &Path, number: u64) -> PathBuf {
     folder.join(format!("data-{number}"))
 }
 
-fn create(path: &Path) -> io::Result<File> {
+pub(super) fn create(path: &Path) -> io::Result<File> {
     File::options()
         .read(true)
         .write(true)
@@ -117,7 +117,7 @@ impl KeptChanges {
             .ok()
     }
 
-    fn new(data: Arc<File>, table: KeptTable) -> Self {
+    pub(super) fn new(data: Arc<File>, table: KeptTable) -> Self {
         Self {
             data,
             bytes: table.blocks.bytes(),
@@ -254,8 +254,8 @@ fn stored(data: &File, block: &KeptBlock) -> io::Result<Vec<u8>> {
 }
 
 impl KeptDraft {
-    /// Prepares for the changes after `from`. It continues the earlier ones if they reach that far, and removes them
-    /// otherwise.
+    /// Prepares for the changes after `from`. If the earlier ones do not reach that far, they stay, but are no longer
+    /// complete.
     pub(in crate::history) fn begin(
         dir: &Path,
         kind: KeptKind,
@@ -265,11 +265,18 @@ impl KeptDraft {
     ) -> io::Result<Self> {
         let folder = &kind.folder(dir);
 
-        let (data, table) = match earlier.filter(|earlier| earlier.until().revision >= from.revision) {
+        let (data, table) = match earlier {
             Some(earlier) => {
                 // An interrupted draft may have left blocks.
                 earlier.data.set_len(earlier.table.length)?;
-                (earlier.data.clone(), earlier.table.clone())
+                let mut table = earlier.table.clone();
+
+                if table.until.revision < from.revision {
+                    table.from = from;
+                    table.until = from;
+                }
+
+                (earlier.data.clone(), table)
             }
             None => {
                 remove(folder);

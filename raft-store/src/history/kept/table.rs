@@ -30,7 +30,8 @@ pub(super) struct KeptTable {
     /// The number in the name of the data file, and the length of its valid part.
     pub(super) number: u64,
     pub(super) length: u64,
-    /// Every selected change after `from`, up to `until`, is in a block, unless its group has lost it.
+    /// Every selected change after `from`, up to `until`, is in a block, unless its group has lost it. Blocks before
+    /// `from` precede a gap.
     pub(super) from: RevisionTime,
     pub(super) until: RevisionTime,
     pub(super) blocks: NamespaceShares<KeptBlock>,

@@ -4,6 +4,7 @@ use std::cell::Cell;
 
 use super::undeleting::{SMALL, after_a_deletion, delete, put, selected, undeleted, within};
 use super::*;
+use crate::housekeeping::{CompactionPlanner, StoreLimits};
 
 thread_local! {
     /// The size of the disk, of which only the history takes a part.
@@ -153,4 +154,63 @@ fn a_full_disk_costs_the_oldest_changes_of_the_largest_namespace() {
     rig.restart();
     assert_eq!(rig.refused_times(within("secrets", "ann")), 0);
     assert_eq!(undeleted(&rig).unwrap(), "a two, b two");
+}
+
+/// The state used to compact the changes that waited for the disk, so a start found a gap.
+#[test]
+fn a_restart_after_an_hour_on_a_full_disk_keeps_the_history() {
+    let mut rig = after_a_deletion(AMPLE);
+    rig.history.write();
+    rig.fill_disk(0);
+    let mut planner = CompactionPlanner::default();
+
+    for minute in 0..60 {
+        rig.put("a", &minute.to_string());
+        rig.history.write();
+        rig.clock.0.fetch_add(59, Ordering::Relaxed);
+
+        let due = planner.plan(
+            rig.clock.now(),
+            rig.machine.state().history(),
+            &StoreLimits::default(),
+            rig.history.waits_for_space(),
+        );
+
+        if let Some(at) = due {
+            rig.apply(CommandBody::Compact(at));
+        }
+    }
+
+    assert!(rig.history.is_failing());
+    rig.restart();
+    assert_eq!(rig.check(), 63);
+}
+
+#[test]
+fn a_member_that_joins_gets_the_kept_changes() {
+    let veteran = after_a_flood();
+    let mut rig = veteran.newcomer(SMALL);
+    rig.copy_from(&veteran, 100);
+    let own = within("configmaps", "ann");
+    assert!(rig.refused_times(own) > 12, "the generations lack them");
+
+    for incoming in IncomingKept::missing(&rig.history) {
+        let mut unfinished = Some(incoming);
+
+        while let Some(copy) = unfinished {
+            let page = veteran.history.kept_page(copy.wanted()).unwrap();
+            unfinished = copy.take(&page).unwrap();
+        }
+    }
+
+    for _ in 0..2 {
+        assert!(IncomingKept::missing(&rig.history).is_empty());
+        assert_eq!(rig.refused_times(own), 0);
+
+        let deleted = Key::new("configmaps", "ann", "b");
+        assert_eq!(rig.before_deletion(&deleted, own).unwrap(), ["4", "4"]);
+
+        rig.history.write();
+        rig.restart();
+    }
 }

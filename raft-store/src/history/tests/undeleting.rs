@@ -71,7 +71,7 @@ impl Rig {
     }
 
     /// The objects of a scope just before the transaction that has deleted an object, by their contents.
-    fn before_deletion(&self, key: &Key, scope: HistoryScope<'_>) -> Option<Vec<String>> {
+    pub(super) fn before_deletion(&self, key: &Key, scope: HistoryScope<'_>) -> Option<Vec<String>> {
         let mut reader = self.undeleting();
         let mut last = None;
 

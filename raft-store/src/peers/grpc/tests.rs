@@ -206,6 +206,7 @@ async fn the_certificate_of_a_witness_allows_no_write_and_no_change_of_other_mem
         PeerRequest::History(message::HistoryRequest {
             envelope: envelope_only.clone(),
             until: 1,
+            kept: None,
         }),
         admission(8, &server.address),
         crate::peers::admission(envelope(), other),
