@@ -37,6 +37,9 @@ const SUCCESSION: &str = "pki/succession.json";
 /// The password of the backups of volumes, for restic. Kontiki also finds it in the backups of the objects.
 const VOLUME_PASSWORD: &str = "volumePassword";
 
+/// Present if the cluster encrypted its backups at the time of the export.
+const ENCRYPTS_BACKUPS: &str = "encryptsBackups";
+
 /// The first start of a server generates the key that signs tokens after the others, while it already answers.
 fn await_token_key(dir: &Path) {
     const POLLS_MAX: usize = 300;
@@ -144,6 +147,11 @@ impl ExportedKeys {
         self.files
             .get(VOLUME_PASSWORD)
             .map(|text| RepositoryPassword::new(text))
+    }
+
+    /// Whether the cluster had stopped writing backups of format 1 at the time of the export.
+    pub(super) fn expects_encryption(&self) -> bool {
+        self.files.contains_key(ENCRYPTS_BACKUPS)
     }
 
     /// The ranges and the domain of the cluster.

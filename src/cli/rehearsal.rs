@@ -10,12 +10,14 @@ use clap::Args;
 use command::failure::{Failure, FailureContext as _};
 use command::progress::ProgressReporter;
 use jiff::{SignedDuration, Timestamp};
-use kontiki_backup::folder::LoadedState;
+use kontiki_backup::folder::{LoadedState, cluster_of};
 use kontiki_backup::moment::RestoreTarget;
 use kontiki_backup::progress::ProgressSink;
 use kontiki_backup::reader::BackupReader;
+use kontiki_backup::restore::complete_journals;
 use kontiki_backup::selection;
 use kontiki_cluster::rehearsal::{ClusterCopy, CopyVolumeMode, OriginalCluster};
+use kontiki_cluster::remains::{self, KnownServers};
 use kontiki_volumes::backups::RepositoryPassword;
 use kontiki_volumes::inventory::DecryptingView;
 use kontiki_volumes::operations::restored::{RestoredClusterMarker, VolumeRestore};
@@ -50,6 +52,8 @@ pub(super) struct BackupState {
     pub(super) state: DecryptingView,
     keyring: Option<access::seal::Keyring>,
     reader: BackupReader,
+    /// What a report says about the backup itself.
+    warnings: Vec<String>,
     from: PathBuf,
     at: RestoreTarget,
     named: Option<restore_plan::NamedBackup>,
@@ -103,9 +107,19 @@ impl BackupState {
     ) -> Result<Self, Failure> {
         let keys = keys.map(ExportedKeys::read).transpose()?;
         let for_backups = keys.as_ref().map(ExportedKeys::for_backups).transpose()?;
-        let reader = BackupReader::open(from)?.with_keys(for_backups);
-        let loaded = with_progress_line(progress, |sink| reader.load(None, at, sink))?;
-        keys.iter().try_for_each(|keys| keys.check(loaded.state.view()))?;
+        let expects_encryption = keys.as_ref().is_some_and(ExportedKeys::expects_encryption);
+        let reader = BackupReader::open(from)?
+            .with_keys(for_backups)
+            .expecting_encryption(expects_encryption);
+
+        let mut loaded = with_progress_line(progress, |sink| reader.load(None, at, sink))?;
+        let mut warnings = Vec::from_iter(reader.unauthenticated());
+
+        if let Some(keys) = &keys {
+            keys.check(loaded.state.view())?;
+            warnings.extend(complete_journals(&mut loaded.state, keys.keyring()?)?);
+        }
+
         let keyring = || keys.as_ref().map(ExportedKeys::keyring).transpose();
         let state = DecryptingView::new(loaded.state.view().clone(), keyring()?.map(Into::into));
         let keyring = keyring()?;
@@ -120,6 +134,7 @@ impl BackupState {
             at,
             named: reader.named()?,
             reader,
+            warnings,
         })
     }
 
@@ -133,14 +148,20 @@ impl BackupState {
     }
 
     /// Refuses while a server of the cluster that has written this backup answers.
-    pub(super) fn need_stopped_servers(&self) -> Result<(), Failure> {
-        let object =
-            |resource, namespace, name| self.state.object(resource, namespace, name).unwrap_or_default();
-        let endpoints = object("endpoints", "default", "kubernetes");
-        let authorities = object("configmaps", "kube-system", "kube-root-ca.crt");
-        let pem = authorities["data"]["ca.crt"].as_str().unwrap_or_default();
+    pub(super) fn need_stopped_servers(&self, progress: &ProgressReporter) -> Result<(), Failure> {
+        let mut known = KnownServers::default();
+        known.add(&|resource, namespace, name| self.state.object(resource, namespace, name));
 
-        command::process::run(kontiki_cluster::remains::need_stopped_servers(&endpoints, pem))
+        // Servers may have joined or moved since. If the latest state is damaged, that is why the user restores an earlier one.
+        if let Ok(latest) = with_progress_line(progress, |sink| self.reader.load_latest(sink))
+            && cluster_of(latest.state.view()) == cluster_of(self.loaded.state.view())
+        {
+            let keyring = self.keys.as_ref().map(ExportedKeys::keyring).transpose()?;
+            let latest = DecryptingView::new(latest.state.view().clone(), keyring.map(Into::into));
+            known.add(&|resource, namespace, name| latest.object(resource, namespace, name));
+        }
+
+        command::process::run(remains::need_stopped_servers(&known))
     }
 
     /// What this state makes valid again or runs again, compared with the latest one.
@@ -150,13 +171,12 @@ impl BackupState {
         };
 
         let then = self.loaded.state.view();
-        let unauthenticated = self.reader.unauthenticated();
 
         let revived = with_progress_line(progress, |sink| {
             selection::revived(&self.reader, self.at, then, keyring, sink)
         });
 
-        unauthenticated.into_iter().chain(revived).collect()
+        self.warnings.iter().cloned().chain(revived).collect()
     }
 
     /// The request for the data that the volumes had in this state.

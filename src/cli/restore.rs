@@ -10,7 +10,7 @@ use clap::{ArgGroup, Args};
 use command::failure::{Failure, FailureCode};
 use command::process::run;
 use command::progress::ProgressReporter;
-use jiff::SignedDuration;
+use jiff::{SignedDuration, Timestamp};
 use json_tree::json;
 use kontiki_backup::folder::LoadedState;
 use kontiki_backup::moment::RestoreTarget;
@@ -19,6 +19,7 @@ use kontiki_backup::selection::RestoreEffect;
 use kontiki_cluster::data_dir;
 use kontiki_cluster::peers::FOUNDER;
 use kontiki_cluster::rehearsal::effects;
+use kontiki_cluster::revisions;
 use kontiki_volumes::inventory::BuiltInVolume;
 use kontiki_volumes::operations::objects::{CLAIMS, VOLUMES};
 use kontiki_volumes::operations::restored::RestoredClusterMarker;
@@ -271,7 +272,7 @@ impl RestoreArgs {
         let source = BackupState::load(from, self.at, Some(keys), progress)?;
 
         if !self.copy && !self.dry_run {
-            source.need_stopped_servers()?;
+            source.need_stopped_servers(progress)?;
         }
 
         let output = if self.copy {
@@ -317,9 +318,11 @@ impl RestoreArgs {
                 plan.leave(dir)?;
                 keys.iter().try_for_each(|keys| keys.install(dir))?;
 
-                // Clients may have seen the revisions of any history in the directory.
+                // Clients may have seen the revisions of any history in the directory, and those after a later boot.
+                let seen = revisions::of_date(Timestamp::now()).max(*highest);
+
                 let first = state
-                    .advanced(*highest)
+                    .advanced(seen)
                     .create_cluster(dir, FOUNDER)
                     .map_err(|error| data_dir::explained(dir, "cannot write the restored data", &error))?;
 

@@ -13,7 +13,9 @@
 //! | `parts` | divides the writes |
 //! | `group` | decides whether the writes of a group still apply |
 //! | `records` | the ConfigMaps |
+//! | `frozen` | completes the journals in the state of a backup |
 
+mod frozen;
 mod group;
 mod parts;
 mod records;
@@ -27,6 +29,7 @@ use json_tree::Value;
 use mvcc::{CommandOutcome, Entry, Key, Precondition, StoredObject, Transaction, View, WriteOperation};
 use raft_store::{ProposeError, SpaceShortage, Store, StoreReadError};
 
+pub use frozen::{CompletedJournal, complete};
 use group::WriteGroup;
 pub use records::{JournalRecord, LABEL, record_name};
 
@@ -256,7 +259,7 @@ impl Journal<'_> {
     ) -> Result<Option<WrittenParts>, LargeWriteError> {
         let now = self.store.linearizable().await;
         let now = now.map_err(|error| LargeWriteError::NotBegun(error.into()))?;
-        let (mut transaction, left) = self.transaction(&now, record, &divided.parts[0]);
+        let (mut transaction, left) = part_writes(&now, record, &divided.parts[0], self.codec);
 
         if !left.is_empty() {
             return Ok(None);
@@ -289,7 +292,7 @@ impl Journal<'_> {
         written: &mut WrittenParts,
     ) -> Result<bool, JournalError> {
         let part = record.next_part(now, self.codec, self.keyring)?;
-        let (mut transaction, left) = self.transaction(now, record, &part);
+        let (mut transaction, left) = part_writes(now, record, &part, self.codec);
         let own = transaction.operations.len();
         append(&mut transaction, record.advance(now, self.codec)?);
 
@@ -304,26 +307,6 @@ impl Journal<'_> {
         written.entries.extend(entries.into_iter().take(own));
         written.left.extend(left);
         Ok(true)
-    }
-
-    /// The writes of the groups that still apply, and the objects of the others.
-    fn transaction(
-        &self,
-        now: &View,
-        record: &JournalRecord,
-        part: &[WriteGroup],
-    ) -> (Transaction, Vec<(Key, String)>) {
-        let mut transaction = Transaction::default();
-        let mut left = Vec::new();
-
-        for group in part {
-            match group.rebased(now, record.planned_at, self.codec) {
-                Ok(writes) => append(&mut transaction, writes),
-                Err(reason) => left.extend(group.keys().into_iter().map(|key| (key.clone(), reason.clone()))),
-            }
-        }
-
-        (transaction, left)
     }
 
     /// Returns `None` if a precondition does not hold.
@@ -352,6 +335,26 @@ pub fn append(transaction: &mut Transaction, more: Transaction) {
     transaction.preconditions.extend(more.preconditions);
     transaction.operations.extend(more.operations);
     transaction.origin = transaction.origin.take().or(more.origin);
+}
+
+/// The writes of the groups that still apply, and the objects of the others.
+fn part_writes(
+    now: &View,
+    record: &JournalRecord,
+    part: &[WriteGroup],
+    codec: &dyn ObjectCodec,
+) -> (Transaction, Vec<(Key, String)>) {
+    let mut transaction = Transaction::default();
+    let mut left = Vec::new();
+
+    for group in part {
+        match group.rebased(now, record.planned_at, codec) {
+            Ok(writes) => append(&mut transaction, writes),
+            Err(reason) => left.extend(group.keys().into_iter().map(|key| (key.clone(), reason.clone()))),
+        }
+    }
+
+    (transaction, left)
 }
 
 /// The condition that an object is as `now` has it.

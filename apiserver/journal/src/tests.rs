@@ -389,3 +389,28 @@ async fn only_the_keys_of_the_cluster_open_a_stored_part() {
     ));
     assert!(cluster.resume().await.is_empty());
 }
+
+/// A restored cluster used to remove the journal, and kept the first part alone.
+#[tokio::test]
+async fn a_backup_between_two_parts_leads_to_the_state_that_the_servers_reach() {
+    let cluster = Cluster::with(&[]).await;
+    let objects = ["a", "b", "c", "d"].map(|name| plain("configmaps", name, 3));
+    cluster.begin(&objects).await;
+    cluster
+        .put(&[object("configmaps", "c", 0, json!({"by": "a client"}))])
+        .await;
+
+    let mut backup = cluster.store.frozen();
+    assert!(backup.view().find("configmaps", "shop", "d").is_none());
+
+    let other_keys = Keyring::generate(&mut OsRandom);
+    let refusal = complete(&mut backup, &other_keys, &PlainCodec);
+    assert!(matches!(refusal, Err(JournalError::Unreadable(_))));
+
+    let completed = complete(&mut backup, &cluster.keyring, &PlainCodec).unwrap();
+    assert_eq!((completed.len(), completed[0].left.len()), (1, 1));
+
+    cluster.resume().await;
+    assert_eq!(cluster.names(), ["a", "b", "c", "d"]);
+    assert_eq!(backup.view().hash(), cluster.store.view().hash());
+}

@@ -32,6 +32,8 @@ pub struct BackupReader {
     keys: Option<Arc<BackupKeyring>>,
     /// The backups of any cluster in the directory that the keys decrypt.
     encrypted: Vec<Backup>,
+    /// Whether the cluster of the keys is known to encrypt its backups, whatever the directory has.
+    expects_encryption: bool,
     /// The archives that were used, by their paths.
     archives: RefCell<BTreeMap<PathBuf, StoredArchive>>,
     /// The results of the searches, each with the description of its backup and its moment.
@@ -54,6 +56,7 @@ impl BackupReader {
             backups: folder::list(history::directory_of(from))?,
             keys: None,
             encrypted: Vec::new(),
+            expects_encryption: false,
             archives: RefCell::default(),
             positions: RefCell::default(),
             replayed: RefCell::default(),
@@ -70,6 +73,15 @@ impl BackupReader {
         Self {
             encrypted: self.backups.iter().filter(is_decrypted).cloned().collect(),
             keys,
+            ..self
+        }
+    }
+
+    /// Takes a backup of format 1 only by its name, also if a writer of the destination has removed all encrypted ones.
+    #[must_use]
+    pub fn expecting_encryption(self, expects_encryption: bool) -> Self {
+        Self {
+            expects_encryption,
             ..self
         }
     }
@@ -130,7 +142,7 @@ impl BackupReader {
     }
 
     /// Loads the last state in the directory, also if the reader was opened with one backup.
-    pub(crate) fn load_latest(&self, progress: ProgressSink<'_>) -> Result<LoadedState, Failure> {
+    pub fn load_latest(&self, progress: ProgressSink<'_>) -> Result<LoadedState, Failure> {
         let at = RestoreTarget::Latest;
         let directory = history::directory_of(&self.from);
         let located = self.choose(directory, None, at, &|backup, at| self.reach(backup, at))?;
@@ -225,26 +237,33 @@ impl BackupReader {
         })
     }
 
-    /// Every writer of the destination can make up a backup of format 1. So it never takes the place of an encrypted one.
+    /// Every writer of the destination can make up a backup of format 1, with any date. So a cluster that encrypts takes one only
+    /// by its name.
     fn check_not_planted(&self, chosen: &Backup, at: RestoreTarget) -> Result<(), Failure> {
-        let Some(encrypted) = self.encrypted.iter().rfind(|backup| backup.precedes(at)) else {
-            return Ok(());
-        };
+        let is_encrypting = self.expects_encryption || !self.encrypted.is_empty();
 
-        if chosen.key.is_some() {
+        if chosen.key.is_some() || !is_encrypting {
             return Ok(());
         }
+
+        let if_trusted = command_line!("--from {}", chosen.path);
+
+        let fix = match self.encrypted.iter().rfind(|backup| backup.precedes(at)) {
+            Some(encrypted) => {
+                let instead = command_line!("--from {}", encrypted.path);
+                format!("use the encrypted one with {instead}, or, if you trust it, {if_trusted}")
+            }
+            None => {
+                format!("if it is from before `kontiki upgrade commit` and you trust it, pass {if_trusted}")
+            }
+        };
 
         Err(Failure::new(
             FailureCode::Conflict,
             format!("the backup {} is not authenticated", chosen.name),
         )
-        .why("the cluster had encrypted backups by then, so another writer of the destination may have made it")
-        .fix(format!(
-            "use the encrypted one with --from {}, or, if you trust it, --from {}",
-            encrypted.path.display(),
-            chosen.path.display()
-        )))
+        .why("the cluster encrypts its backups, so another writer of the destination may have made this one")
+        .fix(fix))
     }
 
     fn reach(&self, backup: &Backup, at: RestoreTarget) -> Result<ArchivePosition, Failure> {

@@ -20,6 +20,7 @@ use api_objects::images::PushedImageRecord;
 use command::failure::{Failure, FailureCode};
 use journal::{Journal, LargeWrite, LargeWriteError};
 pub use journal::{LABEL as JOURNAL_LABEL, record_name as journal_name};
+use raft_store::backup::FrozenState;
 use raft_store::{CommandOutcome, Key, ProposeError, Store, Transaction, View};
 
 pub use self::api::{
@@ -303,6 +304,38 @@ impl<'a> ObjectRestore<'a> {
 
         restored
     }
+}
+
+/// Adds the missing objects to a backup that was taken during a large restore or undelete. Returns the lines for a report.
+pub fn complete_journals(state: &mut FrozenState, keyring: Keyring) -> Result<Vec<String>, Failure> {
+    let keyring = Arc::new(keyring);
+
+    let completed = journal::complete(state, &keyring, &KeyringCodec(&keyring)).map_err(|error| {
+        Failure::new(
+            FailureCode::Damaged,
+            "this state has only a part of a restore or an undelete",
+        )
+        .why(error)
+        .fix("choose an earlier or a later time with --at")
+    })?;
+
+    let mut lines = Vec::new();
+
+    for journal in completed {
+        lines.push(format!(
+            "configmaps/{} in kube-system was an unfinished restore or undelete, whose other objects are added",
+            journal_name(&journal.id)
+        ));
+
+        for (key, reason) in journal.left {
+            lines.push(format!(
+                "{} is left out of it, because {reason}",
+                restoration::shown(&key)
+            ));
+        }
+    }
+
+    Ok(lines)
 }
 
 /// The objects with every write that was acknowledged before the call.

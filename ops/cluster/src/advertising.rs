@@ -41,7 +41,7 @@ const CHECK_INTERVAL_ALONE: Duration = Duration::from_secs(10);
 #[derive(Clone)]
 pub struct EndpointAdvertiser {
     store: Store,
-    own: IpAddr,
+    own: SocketAddr,
     names: ServerNames,
     /// The earlier and the present address of the API, if it has ever changed.
     moved: Option<(SocketAddr, SocketAddr)>,
@@ -57,7 +57,7 @@ impl EndpointAdvertiser {
 
         Self {
             store: store.clone(),
-            own: own.ip(),
+            own,
             names,
             moved,
             authority_pem: None,
@@ -81,7 +81,7 @@ impl EndpointAdvertiser {
                 .collect();
 
             if hosts.is_empty() {
-                hosts.push(advertising.own);
+                hosts.push(advertising.own.ip());
             }
 
             // The API refuses loopback addresses in endpoints.
@@ -117,9 +117,10 @@ impl EndpointAdvertiser {
 
         let store = self.store.clone();
         let names = self.names.clone();
+        let own = self.own;
 
         let publishing = retrying("server-names", move || {
-            servers::publish(client.clone(), store.clone(), names.clone(), host.clone())
+            servers::publish(client.clone(), store.clone(), names.clone(), own, host.clone())
         });
 
         tasks.spawn_until(&stop, publishing);

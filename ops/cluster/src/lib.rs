@@ -9,6 +9,7 @@
 //! |---|---|
 //! | `config`, `flag_settings` | the settings of a server and of its cluster |
 //! | `data_dir`, `inventory` | check the data directory of a server, and repair its files |
+//! | `revisions` | keeps the only server from using a revision twice after its data has gone back |
 //! | `keys`, `succession`, `renewal`, `certificates` | rotate keys and CAs, and renew and list certificates |
 //! | `peers`, `advertising` | the servers as members of the cluster, and as endpoints of the `kubernetes` Service |
 //! | `witness` | a member that only votes, and the renewal of its certificate by the leader |
@@ -47,6 +48,7 @@ pub mod peers;
 pub mod rehearsal;
 pub mod remains;
 pub mod renewal;
+pub mod revisions;
 pub mod server_token;
 pub mod server_url;
 pub mod servers;

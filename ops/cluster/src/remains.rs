@@ -1,6 +1,7 @@
 //! What is left of a cluster: the servers that still run, and the volumes that still have a claim. A command that would split
 //! the cluster or delete data asks first.
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,6 +9,7 @@ use std::time::Duration;
 use api_objects::datasets::Dataset;
 use api_objects::directories;
 use api_objects::tree::{list_at, str_at};
+use apiserver::signing::SERVERS;
 use command::failure::{Failure, FailureCode, FailureContext};
 use controller_runtime::{Client, ResourceType, failure};
 use futures::future::join_all;
@@ -18,6 +20,8 @@ use rustls::pki_types::ServerName;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
+
+use crate::joining::servers;
 
 /// How long a host may take to accept a connection. It covers the first repetition of a lost packet.
 const CONNECT_MAX: Duration = Duration::from_secs(3);
@@ -63,36 +67,60 @@ pub async fn need_lost_majority(own: MemberId, members: &[MemberInfo]) -> Result
         .fix("start this server, or replace it with `kontiki member remove`; if the others have wrong data, stop them first"))
 }
 
-/// Refuses to restore a cluster while one of its servers runs. `endpoints` is the Endpoints object of the API in the backup, and
-/// `authorities` has the CAs of the cluster in PEM. Another cluster may have the addresses by now.
+/// The servers that the states of a cluster name, and the CAs by which they are recognized.
+#[derive(Default)]
+pub struct KnownServers {
+    addresses: BTreeSet<String>,
+    /// In PEM.
+    authorities: BTreeSet<String>,
+}
+
+impl KnownServers {
+    /// Adds those of one state. `object` reads an object by its resource, namespace and name.
+    pub fn add(&mut self, object: &dyn Fn(&str, &str, &str) -> Option<Value>) {
+        let published = object("configmaps", "kube-system", SERVERS).unwrap_or_default();
+        self.addresses
+            .extend(servers::api_addresses(&published).iter().map(ToString::to_string));
+
+        // Backups of 0.5.0 and earlier have addresses only here.
+        let endpoints = object("endpoints", "default", "kubernetes").unwrap_or_default();
+
+        for subset in list_at(&endpoints, "subsets") {
+            let port = subset["ports"][0]["port"]
+                .as_u64()
+                .and_then(|port| u16::try_from(port).ok());
+
+            for address in list_at(subset, "addresses") {
+                let ip = str_at(address, "ip").parse::<IpAddr>().ok();
+                self.addresses
+                    .extend(ip.zip(port).map(|pair| SocketAddr::from(pair).to_string()));
+            }
+        }
+
+        let root = object("configmaps", "kube-system", "kube-root-ca.crt").unwrap_or_default();
+        self.authorities
+            .extend(root["data"]["ca.crt"].as_str().map(str::to_owned));
+    }
+}
+
+/// Refuses to restore a cluster while one of its servers runs. Another cluster may have the addresses by now.
 ///
 /// # Errors
 /// A server answers with a certificate of this cluster.
-pub async fn need_stopped_servers(endpoints: &Value, authorities: &str) -> Result<(), Failure> {
-    let mut addresses = Vec::new();
-
-    for subset in list_at(endpoints, "subsets") {
-        let port = subset["ports"][0]["port"]
-            .as_u64()
-            .and_then(|port| u16::try_from(port).ok());
-
-        for address in list_at(subset, "addresses") {
-            let ip = str_at(address, "ip").parse::<IpAddr>().ok();
-            addresses.extend(ip.zip(port).map(|pair| SocketAddr::from(pair).to_string()));
-        }
-    }
-
+pub async fn need_stopped_servers(known: &KnownServers) -> Result<(), Failure> {
     let mut connectors = Vec::new();
 
-    for authority in access::pki::certificates(authorities) {
-        let tls = access::pki::client_config(&authority, None).step("cannot use the CA in the backup")?;
-        connectors.push(TlsConnector::from(Arc::new(tls)));
+    for pem in &known.authorities {
+        for authority in access::pki::certificates(pem) {
+            let tls = access::pki::client_config(&authority, None).step("cannot use the CA in the backup")?;
+            connectors.push(TlsConnector::from(Arc::new(tls)));
+        }
     }
 
     let mut attempts = Vec::new();
 
     for connector in &connectors {
-        for address in &addresses {
+        for address in &known.addresses {
             attempts.push(async move { is_trusted(connector, API_NAME, address).await.then_some(address) });
         }
     }

@@ -341,7 +341,7 @@ fn a_backup_opens_only_with_its_key_its_description_and_its_own_frames() {
 }
 
 #[test]
-fn an_upgraded_cluster_encrypts_after_the_commit_and_trusts_no_later_plain_backup() {
+fn an_upgraded_cluster_encrypts_after_the_commit_and_takes_a_plain_backup_only_by_its_name() {
     let (store, runtime) = new_store();
     let dir = tempfile::tempdir().unwrap();
     let keyring = Arc::new(Keyring::generate(&mut OsRandom));
@@ -364,6 +364,11 @@ fn an_upgraded_cluster_encrypts_after_the_commit_and_trusts_no_later_plain_backu
     let mut writer = upgraded();
     let plain = follow(&mut writer, NEVER);
     assert!(plain.key.is_none(), "an earlier version can read it");
+    assert!(!load(dir.path(), RestoreTarget::Latest, &keyring).unwrap());
+
+    // The directory looks the same after a writer of the destination has replaced all encrypted backups.
+    let wary = BackupReader::open(dir.path()).unwrap().expecting_encryption(true);
+    assert!(wary.load(None, RestoreTarget::Latest, &|_| {}).is_err());
 
     runtime.block_on(write(&store));
     runtime.block_on(store.raise_feature_level()).unwrap();
@@ -371,9 +376,11 @@ fn an_upgraded_cluster_encrypts_after_the_commit_and_trusts_no_later_plain_backu
 
     let before = RestoreTarget::Time(plain.time);
     assert!(load(dir.path(), RestoreTarget::Latest, &keyring).unwrap());
-    assert!(!load(dir.path(), before, &keyring).unwrap());
+    let refusal = load(dir.path(), before, &keyring).unwrap_err();
+    assert!(refusal.summary().contains("is not authenticated"), "{refusal}");
+    assert!(!load(&plain.path, before, &keyring).unwrap());
     assert!(
-        load(dir.path(), before, &KEYRING).is_err(),
+        load(&plain.path, before, &KEYRING).is_err(),
         "that cluster has always encrypted"
     );
 

@@ -2,8 +2,10 @@
 //! entry into a ConfigMap. An entry stays while its server is down, and the leader removes it when the server is removed.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::time::Duration;
 
+use api_objects::tree::entries_at;
 use apiserver::signing::{SERVERS, ServerNames};
 use controller_runtime::{
     Client, ObjectPath, PatchKind, ResourceType, TypedWatcher, WatchSource, WatcherEvent, failure,
@@ -17,14 +19,23 @@ const HAD_THREE: &str = "kontiki.local/had-three-voters";
 /// With its number, the label of the ConfigMap for each witness that has ever had a vote. It is written while the witness is a
 /// member, so its removal needs no further write, and its certificate ends with it.
 const ADMITTED: &str = "witness.kontiki.local/";
+/// The field of an entry with the address and the port of the server's API.
+const API_ADDRESS: &str = "api";
 const NAMESPACE: &str = "kube-system";
 /// Pause after a write has failed.
 const RETRY: Duration = Duration::from_secs(1);
 
 /// Keeps the entry of this server for as long as it is polled. Commands show it as `host` if it has no node.
-pub(crate) async fn publish(client: Client, store: Store, own: ServerNames, host: Option<String>) {
+pub(crate) async fn publish(
+    client: Client,
+    store: Store,
+    own: ServerNames,
+    api_address: SocketAddr,
+    host: Option<String>,
+) {
     let Some(member) = store.own_member() else { return };
     let mut entry = json!(own);
+    entry[API_ADDRESS] = json!(api_address.to_string());
 
     if let (None, Some(host)) = (own.node, host) {
         entry["host"] = json!(host);
@@ -84,6 +95,19 @@ pub(crate) async fn publish(client: Client, store: Store, own: ServerNames, host
             () = tokio::time::sleep(RETRY), if has_failed => {}
         }
     }
+}
+
+/// The addresses of the APIs of all servers in the ConfigMap, also of those that are silent or on a loopback address.
+pub(crate) fn api_addresses(config_map: &Value) -> Vec<SocketAddr> {
+    let address = |(_, text): (&str, &str)| {
+        let entry = json_tree::parse(text.as_bytes()).ok()?;
+        entry[API_ADDRESS].as_str()?.parse().ok()
+    };
+
+    entries_at(config_map, "data")
+        .into_iter()
+        .filter_map(address)
+        .collect()
 }
 
 /// Whether the cluster has had three voters since it last had only one.
