@@ -5,6 +5,7 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
 use nix::sys::socket::{SockaddrIn, SockaddrIn6, getsockopt, sockopt};
+use tasks::retry;
 use tokio::net::{TcpListener, TcpStream};
 
 use crate::model::OpenRanges;
@@ -21,22 +22,16 @@ pub async fn on(port: u16, purpose: &str) -> TcpListener {
 pub(crate) async fn at(address: SocketAddr, purpose: &str, report: impl FnOnce(&io::Error)) -> TcpListener {
     let mut report = Some(report);
 
-    loop {
-        match bind(address).await {
-            Ok(socket) => {
-                listener::widen_backlog(&socket);
-                return socket;
-            }
-            Err(error) => {
-                if let Some(report) = report.take() {
-                    tracing::warn!(port = address.port(), purpose, %error, "cannot listen on a port, retrying");
-                    report(&error);
-                }
-            }
+    let report_first = |error: &io::Error| {
+        if let Some(report) = report.take() {
+            tracing::warn!(port = address.port(), purpose, %error, "cannot listen on a port, retrying");
+            report(error);
         }
+    };
 
-        tokio::time::sleep(RETRY).await;
-    }
+    let socket = retry::until_ok(retry::every(RETRY), || bind(address), report_first).await;
+    listener::widen_backlog(&socket);
+    socket
 }
 
 async fn bind(address: SocketAddr) -> io::Result<TcpListener> {
@@ -55,14 +50,8 @@ async fn bind(address: SocketAddr) -> io::Result<TcpListener> {
 
 /// Returns the next connection. It pauses after an error, which usually means that the process has too many open files.
 pub async fn accept(listener: &TcpListener) -> (TcpStream, SocketAddr) {
-    loop {
-        match listener.accept().await {
-            Ok(accepted) => return accepted,
-            Err(error) => tracing::debug!(%error, "failed to accept a connection"),
-        }
-
-        tokio::time::sleep(RETRY / 10).await;
-    }
+    let log = |error: &io::Error| tracing::debug!(%error, "failed to accept a connection");
+    retry::until_ok(retry::every(RETRY / 10), || listener.accept(), log).await
 }
 
 /// Like [`accept`], and closes the connections to addresses outside of `ranges`.

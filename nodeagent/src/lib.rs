@@ -88,6 +88,7 @@ use ::controller_runtime::panics::retrying;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
+use tasks::retry;
 use tokio_util::sync::CancellationToken;
 
 use cgroups::{CgroupDriver, Cgroups};
@@ -436,24 +437,17 @@ async fn build_context(
 async fn runtime_name(runtime: &dyn ContainerRuntime) -> String {
     let mut logged = None;
 
-    loop {
-        match runtime.version().await {
-            Ok(version) => {
-                let name = version.runtime_name;
-                let version = version.runtime_version;
-                tracing::info!(name, version, "the container runtime answers");
-                return name;
-            }
-            Err(error) if logged != Some(error.code) => {
-                let cause =
-                    runtime::report::RuntimeProblem::of_error(&error).map(|problem| problem.to_string());
-
-                tracing::warn!(%error, cause, "waiting for the container runtime");
-                logged = Some(error.code);
-            }
-            Err(_) => {}
+    let log_changes = |error: &runtime::RuntimeError| {
+        if logged != Some(error.code) {
+            let cause = runtime::report::RuntimeProblem::of_error(error).map(|problem| problem.to_string());
+            tracing::warn!(%error, cause, "waiting for the container runtime");
+            logged = Some(error.code);
         }
+    };
 
-        tokio::time::sleep(RUNTIME_RETRY).await;
-    }
+    let response = retry::until_ok(retry::every(RUNTIME_RETRY), || runtime.version(), log_changes).await;
+    let name = response.runtime_name;
+    let version = response.runtime_version;
+    tracing::info!(name, version, "the container runtime answers");
+    name
 }

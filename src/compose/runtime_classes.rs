@@ -11,6 +11,7 @@ use k8s::k8s_openapi::api::core::v1::Node;
 use nodeagent::runtime::report::{
     DROP_INS_LABEL, HANDLER_LABEL_PREFIX, HANDLERS, handler_label, is_handler_name,
 };
+use tasks::retry::{self, Retryable as _};
 use tokio::task::JoinSet;
 
 static CLASSES: ResourceType = ResourceType::cluster("node.k8s.io", "v1", "runtimeclasses", "RuntimeClass");
@@ -72,19 +73,15 @@ async fn create_class(client: Client, handler: String) {
         "handler": handler, "scheduling": {"nodeSelector": {label: "true"}},
     });
 
-    let mut pause = Duration::from_secs(1);
-
-    loop {
-        match client.create(&CLASSES, ObjectPath::COLLECTION, &class).await {
-            Err(error) if !is_already_exists(&error) => {
-                tracing::warn!(error = %controller_runtime::failure::message(&error), handler, "failed to create a RuntimeClass, retrying");
-            }
-            _ => return,
-        }
-
-        tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(RETRY_MAX);
-    }
+    // A class that exists stays as it is.
+    let _ = (|| client.create(&CLASSES, ObjectPath::COLLECTION, &class))
+        .retry(retry::doubling(Duration::from_secs(1), RETRY_MAX))
+        .when(|error| !is_already_exists(error))
+        .notify(|error, _| {
+            let error = controller_runtime::failure::message(error);
+            tracing::warn!(%error, handler, "failed to create a RuntimeClass, retrying");
+        })
+        .await;
 }
 
 fn nodes_with(client: Client, label: &str) -> TypedWatcher<Node> {

@@ -2,6 +2,10 @@
 //!
 //! `tokio::spawn` is generic over its future, so the compiler generates that code four times for every call: for two schedulers,
 //! and for a large and a small future. These functions box the work first. That costs one more allocation for each task.
+//!
+//! [`retry`] repeats work that has failed.
+
+pub mod retry;
 
 use std::any::Any;
 use std::marker::PhantomData;

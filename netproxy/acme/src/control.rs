@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use backon::{ConstantBuilder, Retryable as _};
 use controller_runtime::events::EventApi;
 use controller_runtime::{
     Action, Client, EventRecorder, EventType, ObjectKey, ObjectPath, ObjectReference, PatchKind, Reconcile,
@@ -261,15 +262,15 @@ impl AcmeController {
 
         entry.renewal = Some(renewal);
 
-        for attempt in 1.. {
-            match self.store(view, pair, hosts).await {
-                Ok(true) => break,
-                Ok(false) => return Err("it or its hosts have changed during the order".to_owned()),
-                Err(error) if attempt == WRITES_MAX => {
-                    return Err(format!("it cannot be written: {}", failure::message(&error)));
-                }
-                Err(_) => tokio::time::sleep(Duration::from_secs(1)).await,
-            }
+        let pauses = ConstantBuilder::new().with_delay(Duration::from_secs(1));
+
+        let is_stored = (|| self.store(view, pair, hosts))
+            .retry(pauses.with_max_times(WRITES_MAX - 1))
+            .await
+            .map_err(|error| format!("it cannot be written: {}", failure::message(&error)))?;
+
+        if !is_stored {
+            return Err("it or its hosts have changed during the order".to_owned());
         }
 
         tracing::info!(secret = %view.key, %expiry, "stored a certificate from ACME");

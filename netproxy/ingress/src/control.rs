@@ -45,6 +45,7 @@ use json_tree::{Value, json};
 use netproxy::model::INGRESS_NAMESPACE;
 use netproxy::shares::FairSemaphore;
 use netproxy::views::{CacheGroup, NAMESPACES, SERVICES, UntypedObject, items};
+use tasks::retry;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
@@ -97,29 +98,32 @@ pub fn control(client: Client, stop: CancellationToken) -> BoxFuture<'static, ()
 /// Deletes the entrances and the IngressClass, so that another controller can have their ports. The objects that were served
 /// lose their addresses. Their events are written until `stop`.
 pub async fn remove(client: Client, stop: CancellationToken) {
-    while let Err(error) = remove_class_of_k3s(&client).await {
-        tracing::debug!(%error, "failed to delete the IngressClass of k3s, retrying");
-        tokio::time::sleep(RETRY).await;
-    }
+    retry::until_ok(
+        retry::every(RETRY),
+        || remove_class_of_k3s(&client),
+        |error| tracing::debug!(%error, "failed to delete the IngressClass of k3s, retrying"),
+    )
+    .await;
 
     for (resource, name) in [
         (NAMESPACES, INGRESS_NAMESPACE),
         (PlanInputKind::IngressClass.resource(), CLASS),
     ] {
-        while let Err(error) = write::delete(&client, &resource, name).await {
+        let delete = || write::delete(&client, &resource, name);
+
+        retry::until_ok(retry::every(RETRY), delete, |error| {
             tracing::debug!(%error, name, "failed to delete an object of the ingress controller, retrying");
-            tokio::time::sleep(RETRY).await;
-        }
+        })
+        .await;
     }
 
     let recorder = EventRecorder::start(client.clone(), COMPONENT, EventApi::Count, stop);
-    let mut pause = RETRY;
+    let withdraw = || withdrawal::withdraw_all(&client, &recorder);
 
-    while let Err(error) = withdrawal::withdraw_all(&client, &recorder).await {
+    retry::until_ok(retry::doubling(RETRY, WITHDRAWAL_RETRY_MAX), withdraw, |error| {
         tracing::warn!(%error, "failed to remove the addresses of Ingresses and Gateways, retrying");
-        tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(WITHDRAWAL_RETRY_MAX);
-    }
+    })
+    .await;
 }
 
 /// The chart of Traefik refuses to install while another class has the name of its own, which the setting `k3s-classes` gives us.

@@ -12,6 +12,7 @@ use controller_runtime::ObjectPath;
 use jiff::Timestamp;
 use json_tree::{Value, json};
 use k8s_openapi::api::core::v1::{Node, NodeCondition, NodeStatus};
+use tasks::retry;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -37,21 +38,16 @@ const SEND_EVERY: Duration = Duration::from_mins(5);
 
 /// Registers the node and returns its object. Retries until it succeeds.
 pub async fn register(context: &AgentContext, port: Option<u16>) -> Node {
-    let mut pause = Duration::from_millis(100);
+    let node = retry::until_ok(
+        retry::doubling(Duration::from_millis(100), Duration::from_secs(7)),
+        || request::within(request::LONG, register_once(context, port)),
+        |error| tracing::debug!(%error, "failed to register node, retrying"),
+    )
+    .await;
 
-    loop {
-        match request::within(request::LONG, register_once(context, port)).await {
-            Ok(node) => {
-                // The first pods may arrive before the watch of the Node.
-                labels::note_taints(context, &node);
-                return node;
-            }
-            Err(error) => tracing::debug!(%error, "failed to register node, retrying"),
-        }
-
-        tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(Duration::from_secs(7));
-    }
+    // The first pods may arrive before the watch of the Node.
+    labels::note_taints(context, &node);
+    node
 }
 
 async fn register_once(context: &AgentContext, port: Option<u16>) -> Result<Node, kube::Error> {

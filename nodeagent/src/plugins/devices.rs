@@ -13,6 +13,7 @@ use futures::{FutureExt as _, StreamExt as _};
 use prost::Message as _;
 use proto::plugins::{Register, Stock, Wishes};
 use serde::{Deserialize, Serialize};
+use tasks::retry::{self, Retryable as _};
 use tokio::net::UnixListener;
 use tokio::sync::{mpsc, watch};
 use tonic::Status;
@@ -177,17 +178,10 @@ fn register(method: &str, request: Bytes, accepted: &mpsc::Sender<Register>) -> 
 impl RegistrationGuard<'_> {
     async fn watch(&self) -> Result<(), String> {
         let RegistrationGuard(devices, resource, socket) = self;
-        let mut attempts = 1..ATTEMPTS.0;
 
-        let wishes: Wishes = loop {
-            match socket
-                .call("/v1beta1.DevicePlugin/GetDevicePluginOptions", &())
-                .await
-            {
-                Err(_) if attempts.next().is_some() => tokio::time::sleep(ATTEMPTS.1).await,
-                answer => break answer?,
-            }
-        };
+        let wishes: Wishes = (|| socket.call("/v1beta1.DevicePlugin/GetDevicePluginOptions", &()))
+            .retry(retry::every(ATTEMPTS.1).with_max_times(ATTEMPTS.0 - 1))
+            .await?;
 
         devices.state.put(resource, Some(&ResourceRecord)).await?;
         let text = |status: Status| status.message().to_owned();

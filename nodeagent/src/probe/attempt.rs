@@ -9,6 +9,7 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::{Container, LifecycleHandler, Probe, TCPSocketAction};
 use prost::Message;
 use proto::health::{HealthCheckRequest, HealthCheckResponse};
+use tasks::retry;
 use tonic::transport::Endpoint;
 
 use super::http::{self, HttpError, HttpRequest, RequestPurpose};
@@ -232,14 +233,7 @@ async fn grpc(host: &str, port: u16, service: String, timeout: Duration) -> Prob
 
     let deadline = tokio::time::Instant::now() + timeout;
 
-    let connect = async {
-        loop {
-            match endpoint.connect().await {
-                Ok(channel) => return channel,
-                Err(_) => tokio::time::sleep(RECONNECT).await,
-            }
-        }
-    };
+    let connect = retry::until_ok(retry::every(RECONNECT), || endpoint.connect(), |_| {});
 
     let Ok(channel) = tokio::time::timeout_at(deadline, connect).await else {
         let text = format!("failed to connect service {address:?} within {timeout:?}");

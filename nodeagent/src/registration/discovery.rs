@@ -10,6 +10,7 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use proto::plugins::{Identity, Verdict};
+use tasks::retry;
 use tokio_util::sync::CancellationToken;
 
 use super::csi_node;
@@ -73,19 +74,14 @@ fn sockets(directory: &Path) -> Vec<(PathBuf, (i64, i64))> {
 
 /// Keeps the plugin of one socket registered until the socket is `removed`.
 async fn follow(context: &AgentContext, origin: PathBuf, removed: CancellationToken) {
-    let mut pause = SCAN_EVERY;
+    let registering = retry::until_ok(
+        retry::doubling(SCAN_EVERY, RETRY_MAX),
+        || register(context, &origin),
+        |error| tracing::warn!(socket = %origin.display(), error, "failed to register plugin, retrying"),
+    );
 
-    let plugin = loop {
-        match removed.run_until_cancelled(register(context, &origin)).await {
-            None => return,
-            Some(Ok(plugin)) => break plugin,
-            Some(Err(error)) => {
-                tracing::warn!(socket = %origin.display(), error, "failed to register plugin, retrying")
-            }
-        }
-
-        tokio::time::sleep(pause).await;
-        pause = RETRY_MAX.min(pause * 2);
+    let Some(plugin) = removed.run_until_cancelled(registering).await else {
+        return;
     };
 
     let Identity { kind, name, .. } = &plugin.identity;

@@ -15,6 +15,7 @@ use ::controller_runtime::{DeleteOptions, ResourceType};
 use api_objects::tree::str_at;
 use json_tree::Value;
 use k8s_openapi::api::resource::v1::ResourceSlice;
+use tasks::retry::{self, Retryable as _};
 use tokio::net::UnixStream;
 use tokio::time::Instant;
 
@@ -94,15 +95,14 @@ pub async fn run(context: &AgentContext) {
 
 /// The drivers that have slices for this node.
 async fn published_drivers(context: &AgentContext) -> BTreeSet<String> {
-    loop {
-        match slices(context).await {
-            Ok(slices) => return slices.iter().map(|slice| driver(slice).to_owned()).collect(),
-            Err(error) if is_not_found(&error) => return BTreeSet::new(),
-            Err(error) => tracing::debug!(%error, "failed to list the slices of the node, retrying"),
-        }
+    let slices = (|| slices(context))
+        .retry(retry::every(ABSENCE_MAX))
+        .when(|error| !is_not_found(error))
+        .notify(|error, _| tracing::debug!(%error, "failed to list the slices of the node, retrying"))
+        .await
+        .unwrap_or_default();
 
-        tokio::time::sleep(ABSENCE_MAX).await;
-    }
+    slices.iter().map(|slice| driver(slice).to_owned()).collect()
 }
 
 /// Whether each registered driver listens. While a driver is upgraded, it has two sockets, and one is enough.

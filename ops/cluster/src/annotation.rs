@@ -6,6 +6,7 @@ use controller_runtime::failure::is_not_found;
 use controller_runtime::{ObjectPath, PatchKind, ResourceType, TypedWatcher, WatchSource, WatcherEvent};
 use json_tree::json;
 use k8s::k8s_openapi::api::core::v1::Node;
+use tasks::retry::{self, Retryable as _};
 
 /// Pause between two writes. Two hosts that have one name would otherwise write without end.
 const PAUSE: Duration = Duration::from_secs(5);
@@ -34,13 +35,15 @@ pub async fn keep(client: kube::Client, name: &str, key: &str, value: &str) {
 /// Removes an annotation. It writes nothing if the Node has none.
 pub async fn remove(client: kube::Client, name: &str, key: &str) {
     let client = controller_runtime::Client::new(client);
+    let resource = ResourceType::of::<Node>();
 
-    loop {
-        match client.get::<Node>(&ResourceType::of::<Node>(), "", name).await {
-            Ok(node) if value_of(&node, key).is_some() => return write(&client, name, key, None).await,
-            Err(error) if !is_not_found(&error) => tokio::time::sleep(PAUSE).await,
-            Ok(_) | Err(_) => return,
-        }
+    let node = (|| client.get::<Node>(&resource, "", name))
+        .retry(retry::every(PAUSE))
+        .when(|error| !is_not_found(error))
+        .await;
+
+    if node.is_ok_and(|node| value_of(&node, key).is_some()) {
+        write(&client, name, key, None).await;
     }
 }
 
@@ -52,12 +55,12 @@ async fn write(client: &controller_runtime::Client, name: &str, key: &str, value
     let resource = ResourceType::of::<Node>();
     let patch = json!({"metadata": {"annotations": {key: value}}});
 
-    while let Err(error) = client
-        .patch(&resource, ObjectPath::cluster(name), PatchKind::Merge, &patch)
-        .await
-        && !is_not_found(&error)
-    {
-        tracing::warn!(annotation = key, %error, "cannot write an annotation of this node, retrying");
-        tokio::time::sleep(PAUSE).await;
-    }
+    // A Node that does not exist needs no annotation.
+    let _ = (|| client.patch(&resource, ObjectPath::cluster(name), PatchKind::Merge, &patch))
+        .retry(retry::every(PAUSE))
+        .when(|error| !is_not_found(error))
+        .notify(|error, _| {
+            tracing::warn!(annotation = key, %error, "cannot write an annotation of this node, retrying");
+        })
+        .await;
 }

@@ -11,6 +11,7 @@ use k8s::k8s_openapi::api::core::v1::Node as NodeObject;
 use kontiki_cluster::config::ranges::CidrRanges;
 use nix::sched::{CloneFlags, setns};
 use serde::{Deserialize, Serialize};
+use tasks::retry::{self, Retryable as _};
 
 use crate::clusters::{hosts, running};
 use crate::layout::{HostLayout, LocalRole};
@@ -108,12 +109,11 @@ pub async fn ready(
     let nodes = controller_runtime::ResourceType::of::<NodeObject>();
     let deadline = tokio::time::Instant::now() + if lacks_plugin { timeout } else { LEADER_MAX };
 
-    let node = loop {
-        match client.get::<NodeObject>(&nodes, "", &host.name).await {
-            Err(_) if tokio::time::Instant::now() < deadline => tokio::time::sleep(LEADER_PAUSE).await,
-            node => break node.step("cannot read the node")?,
-        }
-    };
+    let node = (|| client.get::<NodeObject>(&nodes, "", &host.name))
+        .retry(retry::every(LEADER_PAUSE))
+        .when(|_| tokio::time::Instant::now() < deadline)
+        .await
+        .step("cannot read the node")?;
 
     let only = CidrRanges::selected(ONLY_PODS, settings.ip_family.families());
 

@@ -7,6 +7,7 @@ use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+use tasks::retry::{self, BlockingRetryable as _};
 
 /// How long to wait for the lock. A previous owner in this process may still be closing the log.
 const WAIT_MAX: Duration = Duration::from_secs(2);
@@ -34,21 +35,13 @@ pub(super) fn take(dir: &Path) -> io::Result<File> {
 pub(super) fn patiently<T>(
     dir: &Path,
     is_locked: impl Fn(&io::Error) -> bool,
-    mut attempt: impl FnMut() -> io::Result<T>,
+    attempt: impl FnMut() -> io::Result<T>,
 ) -> io::Result<T> {
-    let mut waited = Duration::ZERO;
+    let pauses = retry::every(PAUSE).with_total_delay(Some(WAIT_MAX));
 
-    loop {
-        match attempt() {
-            Err(error) if is_locked(&error) && waited < WAIT_MAX => {
-                std::thread::sleep(PAUSE);
-                waited += PAUSE;
-            }
-            Err(error) if is_locked(&error) => {
-                return Err(io::Error::new(io::ErrorKind::ResourceBusy, InUse::of(dir)));
-            }
-            done => return done,
-        }
+    match attempt.retry(pauses).when(&is_locked).call() {
+        Err(error) if is_locked(&error) => Err(io::Error::new(io::ErrorKind::ResourceBusy, InUse::of(dir))),
+        done => done,
     }
 }
 

@@ -17,6 +17,7 @@ use schema::Tree;
 use serde::Deserialize;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
+use tasks::retry;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -88,15 +89,15 @@ impl OidcIssuer {
 
     /// Retries until the keys of the issuer are fetched.
     pub(crate) async fn run(self: Arc<Self>, stopping: CancellationToken) {
-        while let Err(error) = self.discover().await {
-            let issuer = &self.authenticator.configuration().issuer.url;
-            tracing::warn!(%issuer, %error, "failed to fetch the keys of the issuer, retrying");
+        let fetching = retry::until_ok(
+            retry::every(RETRY),
+            || self.discover(),
+            |error| {
+                tracing::warn!(issuer = %self.url(), %error, "failed to fetch the keys of the issuer, retrying");
+            },
+        );
 
-            tokio::select! {
-                () = stopping.cancelled() => return,
-                () = tokio::time::sleep(RETRY) => {}
-            }
-        }
+        stopping.run_until_cancelled(fetching).await;
     }
 
     pub(crate) fn url(&self) -> &str {

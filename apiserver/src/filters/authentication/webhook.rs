@@ -20,11 +20,12 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use parking_lot::Mutex;
+use tasks::retry::{self, Retryable as _};
 
 /// Time limit of one review with all its attempts, as upstream.
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// Attempts when the webhook fails temporarily, as upstream.
-const TRIES_MAX: u32 = 5;
+const TRIES_MAX: usize = 5;
 /// Pause before the second attempt; each further pause is 1.5 times as long.
 const PAUSE: Duration = Duration::from_millis(500);
 /// Number of cached answers; at about 500 bytes each this is 2 MiB.
@@ -127,19 +128,11 @@ impl WebhookTokenAuthenticator {
     }
 
     async fn ask_until_answered(&self, token: &str, wanted: &[String]) -> Result<TokenReviewStatus, String> {
-        let mut pause = PAUSE;
+        let pauses = retry::doubling(PAUSE, Duration::MAX).with_factor(1.5);
 
-        for _ in 1..TRIES_MAX {
-            match self.ask(token, wanted).await {
-                Ok(status) => return Ok(status),
-                Err(ReviewError::Permanent(why)) => return Err(why),
-                Err(ReviewError::Temporary(_)) => tokio::time::sleep(pause).await,
-            }
-
-            pause += pause / 2;
-        }
-
-        self.ask(token, wanted)
+        (|| self.ask(token, wanted))
+            .retry(pauses.with_max_times(TRIES_MAX - 1))
+            .when(|error| matches!(error, ReviewError::Temporary(_)))
             .await
             .map_err(|(ReviewError::Temporary(why) | ReviewError::Permanent(why))| why)
     }

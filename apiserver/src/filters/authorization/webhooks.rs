@@ -21,6 +21,7 @@ use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::time::Instant;
 
 use parking_lot::{Mutex, MutexGuard};
+use tasks::retry::{self, Retryable as _};
 
 /// Number of cached answers of a webhook, as upstream.
 const ANSWERS_MAX: usize = 8192;
@@ -28,7 +29,7 @@ const ANSWERS_MAX: usize = 8192;
 /// has its share are denied.
 const BLOCKED_MAX: usize = 128;
 /// Attempts when a webhook fails temporarily, and the first pause between them, as upstream.
-const TRIES_MAX: u32 = 5;
+const TRIES_MAX: usize = 5;
 const PAUSE: Duration = Duration::from_millis(500);
 
 /// The authorization webhooks of a server. None by default.
@@ -186,34 +187,44 @@ impl WebhookAuthorizer for AuthorizationPass<'_> {
     }
 }
 
+/// Why a webhook has returned no review.
+#[derive(Debug, thiserror::Error)]
+enum PostError {
+    #[error("it answered with status {0}")]
+    Status(http::StatusCode),
+    #[error(transparent)]
+    Https(HttpsError),
+}
+
 impl AuthorizationWebhook {
     async fn send(&self, review: &str) -> Result<WebhookVerdict, String> {
         let body = Bytes::from(review.to_owned());
-        let mut pause = PAUSE;
-        let mut tries = 1;
+        let pauses = retry::doubling(PAUSE, Duration::MAX).with_factor(1.5);
 
-        loop {
-            let answer = self
+        let post = || async {
+            let posting = self
                 .remote
                 .https
-                .post(&self.remote.url, body.clone(), self.configuration.timeout)
-                .await;
+                .post(&self.remote.url, body.clone(), self.configuration.timeout);
 
-            match answer {
-                Ok(answer) if answer.status.is_success() => {
-                    let (tree, _) = schema::decode::json(&answer.body).map_err(|error| error.to_string())?;
-                    return self.configuration.verdict(&tree);
-                }
-                Ok(answer) if matches!(answer.status.as_u16(), 429 | 500 | 504) && tries < TRIES_MAX => {}
-                Err(HttpsError::Lost(_)) if tries < TRIES_MAX => {}
-                Ok(answer) => return Err(format!("it answered with status {}", answer.status)),
-                Err(error) => return Err(error.to_string()),
+            match posting.await {
+                Ok(response) if response.status.is_success() => Ok(response),
+                Ok(response) => Err(PostError::Status(response.status)),
+                Err(error) => Err(PostError::Https(error)),
             }
+        };
 
-            tokio::time::sleep(pause).await;
-            pause = pause + pause / 2;
-            tries += 1;
-        }
+        let response = post
+            .retry(pauses.with_max_times(TRIES_MAX - 1))
+            .when(|error| match error {
+                PostError::Status(status) => matches!(status.as_u16(), 429 | 500 | 504),
+                PostError::Https(error) => matches!(error, HttpsError::Lost(_)),
+            })
+            .await
+            .map_err(|error| error.to_string())?;
+
+        let (tree, _) = schema::decode::json(&response.body).map_err(|error| error.to_string())?;
+        self.configuration.verdict(&tree)
     }
 
     fn is_fresh(&self, (asked, verdict): &(Instant, WebhookVerdict)) -> bool {

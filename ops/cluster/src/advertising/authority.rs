@@ -8,6 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 use controller_runtime::{Client, ObjectPath, PatchKind, ResourceType, failure};
 use json_tree::{Value, json};
 use k8s::k8s_openapi::api::core::v1::ConfigMap;
+use tasks::retry::{self, Retryable as _};
 
 use crate::joining::{AUTHORITY, CONFIG_MAP};
 use crate::keys::signing::LINKS;
@@ -16,14 +17,12 @@ const RETRY: Duration = Duration::from_secs(5);
 
 /// Ends when the objects have the certificate `pem`.
 pub(super) async fn publish(client: Client, pem: String) {
-    while let Err(error) = correct(&client, &pem).await {
-        if failure::is_not_found(&error) {
-            return;
-        }
-
-        tracing::debug!(%error, "cannot publish the CA certificate, retrying");
-        tokio::time::sleep(RETRY).await;
-    }
+    // An object that does not exist needs no certificate.
+    let _ = (|| correct(&client, &pem))
+        .retry(retry::every(RETRY))
+        .when(|error| !failure::is_not_found(error))
+        .notify(|error, _| tracing::debug!(%error, "cannot publish the CA certificate, retrying"))
+        .await;
 }
 
 async fn correct(client: &Client, pem: &str) -> Result<(), kube::Error> {

@@ -11,6 +11,7 @@ use controller_runtime::{ObjectPath, PatchKind, ResourceType, failure};
 use futures::StreamExt as _;
 use json_tree::{Value, json};
 use k8s::k8s_openapi::api::core::v1::{ConfigMap, Node};
+use tasks::retry;
 
 /// The number of nodes that are called at the same time.
 const CALLS_MAX: usize = 16;
@@ -28,14 +29,12 @@ pub(super) async fn tell(client: kube::Client, from: SocketAddr, to: SocketAddr)
     let api = controller_runtime::Client::new(client.clone());
     let mut pause = PAUSE_MIN;
 
-    let mut untold = loop {
-        match tokio::try_join!(agents(&api), correct_cluster_info(&api, from, to)) {
-            Ok((names, ())) => break names,
-            Err(error) => tracing::debug!(%error, "cannot announce the new address of this server, retrying"),
-        }
-
-        tokio::time::sleep(PAUSE_MAX).await;
-    };
+    let (mut untold, ()) = retry::until_ok(
+        retry::every(PAUSE_MAX),
+        || futures::future::try_join(agents(&api), correct_cluster_info(&api, from, to)),
+        |error| tracing::debug!(%error, "cannot announce the new address of this server, retrying"),
+    )
+    .await;
 
     while !untold.is_empty() {
         let calls = futures::stream::iter(untold).map(|name| call(client.clone(), name, to));

@@ -11,6 +11,7 @@ use command::failure::{Failure, FailureContext as _};
 use jiff::{SignedDuration, Timestamp};
 use restore_plan::{NamedBackup, RestorePoint};
 use serde::{Deserialize, Serialize};
+use tasks::retry;
 
 use super::environment::OperationEnv as _;
 use super::executor::delete_pods;
@@ -144,17 +145,14 @@ impl RestoredClusterMarker {
 
 /// Replaces the operations. This server must take no part in any before.
 pub(super) async fn begin(live: &LiveOperationEnv, server_dir: &Path) -> Option<ClusterRestore> {
-    loop {
-        match try_begin(live, server_dir).await {
-            Ok(cluster) => return cluster,
-            Err(failure) => tracing::warn!(
-                failure = failure.summary(),
-                "cannot continue the restore of the cluster, retrying"
-            ),
-        }
+    let log = |failure: &Failure| {
+        tracing::warn!(
+            failure = failure.summary(),
+            "cannot continue the restore of the cluster, retrying"
+        );
+    };
 
-        tokio::time::sleep(RETRY).await;
-    }
+    retry::until_ok(retry::every(RETRY), || try_begin(live, server_dir), log).await
 }
 
 async fn try_begin(live: &LiveOperationEnv, server_dir: &Path) -> Result<Option<ClusterRestore>, Failure> {
