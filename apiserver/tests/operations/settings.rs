@@ -361,7 +361,7 @@ impl EmbeddingProgram for Member {
         Box::pin(async { Value::Null })
     }
 
-    fn metrics(&self, _: &mut values::metrics::MetricsPage) {}
+    fn metrics(&self, _: &mut values::metrics::Scrape) {}
 }
 
 #[tokio::test]
