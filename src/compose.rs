@@ -52,6 +52,7 @@ use kontiki_cluster::keys::signing::{AdoptKeys, SigningRotator};
 use kontiki_cluster::peers::{ClusterPeers, PeersConfig};
 use kontiki_cluster::witness::WitnessSupervisor;
 use kontiki_cluster::{client, manifests, succession};
+use node_problems::NodeProblems;
 use raft_store::Store;
 use tokio_util::sync::CancellationToken;
 
@@ -125,6 +126,8 @@ pub struct ServerExtras {
     pub controllers: controllers::ControllerSettings,
     /// Settings of the running cluster from the flags of this server.
     pub given: FlagSettings,
+    /// The problems of its host, which its status names.
+    pub problems: NodeProblems,
     /// Set for a server for tests.
     pub dev: Option<DevOptions>,
 }
@@ -348,13 +351,13 @@ impl ServerHandle {
     }
 
     /// Holds an address while this server leads, and checks otherwise that the API responds there at `port`.
-    pub fn hold(&mut self, vip: netproxy::VirtualIp, port: u16) {
-        let checking = vip_check::run((vip.address(), port).into(), self.store.clone());
+    pub fn hold(&mut self, vip: netproxy::VirtualIp, port: u16, problems: NodeProblems) {
+        let checking = vip_check::run((vip.address(), port).into(), self.store.clone(), problems.clone());
 
         self.tasks.spawn_until(&self.stop, checking);
 
         self.tasks
-            .spawn(vip::keep(vip, self.store.clone(), self.stop.clone()));
+            .spawn(vip::keep(vip, self.store.clone(), problems, self.stop.clone()));
     }
 
     /// A token that is cancelled when the server begins to shut down.

@@ -5,13 +5,13 @@
 
 use std::time::Duration;
 
-use crate::problems::{self, NetworkProblem};
+use node_problems::{NodeProblem, NodeProblems};
 
 /// Calico is installed after the node has started, and may be removed again.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Reports the gap for as long as this host has pods of Calico.
-pub(crate) async fn report_egress_gap() {
+pub(crate) async fn report_egress_gap(problems: &NodeProblems) {
     let mut had_calico = false;
 
     loop {
@@ -19,15 +19,13 @@ pub(crate) async fn report_egress_gap() {
 
         if has_calico && !had_calico {
             tracing::warn!(
-                fix = "start this host with --proxy-mode nftables, then delete its pod of calico-node",
+                fix = NodeProblem::EgressPolicyGap.fix(),
                 "in IPVS mode, Calico applies no egress policy to Services whose backend is this host"
             );
         }
 
-        problems::set(
-            NetworkProblem::EgressPolicyGap,
-            has_calico.then_some("it has Calico and IPVS mode"),
-        );
+        let detail = has_calico.then(|| "it has Calico and IPVS mode".to_owned());
+        problems.set(NodeProblem::EgressPolicyGap, detail);
 
         had_calico = has_calico;
         tokio::time::sleep(CHECK_INTERVAL).await;

@@ -30,7 +30,6 @@
 //! | [`challenges`] | passes the challenges of ACME from the leader to the ingress proxies |
 //! | [`listen`] | listens on ports that another program of the host may have |
 //! | [`held_sockets`] | lets systemd hold sockets during a restart |
-//! | [`problems`] | records the failures that last, for `kontiki status` |
 //!
 //! *Invariant:* `model` and `diff` do not depend on how the kernel is programmed; `compile`, `model` and `diff` are pure.
 //!
@@ -58,7 +57,6 @@ mod mode;
 pub mod model;
 mod node_addresses;
 pub mod policy;
-pub mod problems;
 pub mod proxier;
 pub mod routes;
 mod run;

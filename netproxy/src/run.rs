@@ -14,6 +14,7 @@ use std::time::Duration;
 use controller_runtime::panics::{self, Quarantine};
 use futures::future::{BoxFuture, OptionFuture};
 use kube::Client;
+use node_problems::NodeProblems;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -81,6 +82,8 @@ pub struct ServiceProxyOptions {
     pub upstreams: dns::DnsUpstreams,
     /// Where the proxy counts its work.
     pub metrics: ProxyMetrics,
+    /// Where it reports the failures that last.
+    pub problems: NodeProblems,
     /// Learns whether the kernel accepts rules. `None` if this process has no node.
     pub verdict: Option<NetworkReadiness>,
 }
@@ -119,6 +122,7 @@ pub fn run(
             DnsResolver::new(empty_zone(&options), upstreams)
                 .only_for(clients)
                 .confined_by(options.upstreams.confinement.clone())
+                .reporting_to(options.problems.clone())
                 .counted_in(options.metrics.dns()),
         );
 
@@ -217,11 +221,21 @@ async fn proxy(
     let node = options.node.clone();
     let address = options.addresses[0];
     let exposed = exposures.clone();
-    let announce = move || balancer::announce(client.clone(), node.clone(), address, mode, exposed.clone());
+    let problems = options.problems.clone();
+    let announce = move || {
+        balancer::announce(
+            client.clone(),
+            node.clone(),
+            address,
+            mode,
+            exposed.clone(),
+            problems.clone(),
+        )
+    };
 
     // A task of its own, so that a large change of the rules does not delay its heartbeats.
     let _announcing = AbortOnDropHandle::new(tasks::spawn(panics::retrying("load-balancer", announce)));
-    let calico = (mode == ProxyMode::Ipvs).then(calico::report_egress_gap);
+    let calico = (mode == ProxyMode::Ipvs).then(|| calico::report_egress_gap(&options.problems));
 
     let outputs = SyncOutputs {
         health: options

@@ -109,7 +109,6 @@ struct AgentMetricsInner {
     sizes: DiskUsageCache,
     mounted: MountStatsCache,
     images_dir: Mutex<Option<std::path::PathBuf>>,
-    sandbox_problem: Mutex<Option<String>>,
     began: Timestamp,
 }
 
@@ -199,7 +198,6 @@ impl Default for AgentMetrics {
             sizes: DiskUsageCache::default(),
             mounted: MountStatsCache::default(),
             images_dir: Mutex::default(),
-            sandbox_problem: Mutex::default(),
             began: Timestamp::now(),
         }))
     }
@@ -219,15 +217,6 @@ impl AgentMetrics {
 
     pub(crate) fn set_images_dir(&self, dir: &std::path::Path) {
         *self.0.images_dir.lock() = Some(dir.to_owned());
-    }
-
-    /// Why the node can start no sandbox, if that is so.
-    pub fn sandbox_problem(&self) -> Option<String> {
-        self.0.sandbox_problem.lock().clone()
-    }
-
-    pub(crate) fn set_sandbox_problem(&self, why: Option<String>) {
-        *self.0.sandbox_problem.lock() = why;
     }
 
     /// Sets the node whose pods are counted.

@@ -9,6 +9,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use json_tree::Value;
 use k8s_openapi::api::core::v1::Taint;
+use node_problems::NodeProblems;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -112,6 +113,8 @@ pub struct AgentOptions {
     pub lease_pace: ::controller_runtime::LeasePace,
     /// The metrics that the agent updates.
     pub metrics: AgentMetrics,
+    /// Where the agent reports that it can start no sandbox, or lacks the disk of its volumes.
+    pub problems: NodeProblems,
 }
 
 /// A function that waits until the NetworkPolicies of a pod apply. It takes the pod's name, uid and addresses; its error says
@@ -243,6 +246,7 @@ impl AgentOptions {
             until_renewal: std::convert::identity,
             lease_pace: ::controller_runtime::LeasePace::default(),
             metrics: AgentMetrics::default(),
+            problems: NodeProblems::default(),
         }
     }
 

@@ -110,7 +110,11 @@ impl AgentArgs {
             .worker
             .node(name, address, &self.runtime_endpoint, self.proxy_mode);
 
-        own_runtime::refresh(&node.runtime_endpoint, node.cni_conf_dir.is_some());
+        own_runtime::refresh(
+            &node.runtime_endpoint,
+            node.cni_conf_dir.is_some(),
+            node.problems.clone(),
+        );
         node.profile.addressing.tunnel = self.tunnel;
 
         let cluster = RequestedSettings {
@@ -128,6 +132,8 @@ impl AgentArgs {
             watch.add_host_name();
         }
 
+        let problems = node.problems.clone();
+
         let config = AgentConfig {
             data_dir: dir,
             join,
@@ -138,7 +144,7 @@ impl AgentArgs {
         let end = run(async {
             let mut agent = AgentHandle::start(config).await?;
             agent.log_node();
-            agent.until(watch.until(signalled())).await
+            agent.until(watch.until(problems, signalled())).await
         })?;
 
         end.finish()

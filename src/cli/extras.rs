@@ -6,6 +6,7 @@ use clap::Args;
 use command::failure::with_causes;
 use kontiki_cluster::flag_settings::FlagSettings;
 use kontiki_cluster::keys::sealing::KmsEndpoint;
+use node_problems::NodeProblems;
 
 use crate::compose::ServerExtras;
 
@@ -90,6 +91,7 @@ impl ExtraFlags {
             is_without_controllers: self.no_controllers,
             controllers: self.controllers.settings(),
             given: self.given(),
+            problems: NodeProblems::default(),
             dev: None,
         }
     }

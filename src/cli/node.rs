@@ -16,6 +16,7 @@ use command::failure::{Failure, FailureContext};
 use k8s::k8s_openapi::api::core::v1::Taint;
 use kontiki_cluster::config::features::{EnabledComponents, OptionalComponent};
 use netproxy::ProxyMode;
+use node_problems::NodeProblems;
 use nodeagent::{KubeletConfiguration, MAX_PODS, ReservedResources};
 use values::quantity::Quantity;
 
@@ -114,6 +115,7 @@ impl NodeFlags {
             restrict_oom_score_adj: false,
             proxy_mode,
             name_servers: Vec::new(),
+            problems: NodeProblems::default(),
             image_advice: None,
         }
     }

@@ -151,7 +151,11 @@ impl ServerArgs {
 
         if let Some(node) = &node {
             watch.add_node(node);
-            own_runtime::refresh(&node.runtime_endpoint, node.cni_conf_dir.is_some());
+            own_runtime::refresh(
+                &node.runtime_endpoint,
+                node.cni_conf_dir.is_some(),
+                node.problems.clone(),
+            );
         }
 
         let name = node_name(self.name.as_deref()).ok();
@@ -191,16 +195,17 @@ impl ServerArgs {
         };
 
         let end = run(async {
+            let problems = config.extras.problems.clone();
             let mut server = ServerHandle::start(config).await?;
 
             if let Some(vip) = vip {
-                server.hold(vip, port);
+                server.hold(vip, port, problems.clone());
             }
 
             let stopped = signals()?;
             answer(command_line!("export KUBECONFIG={}", self.kubeconfig).as_str())?;
             server.log_node();
-            server.until(watch.until(stopped)).await
+            server.until(watch.until(problems, stopped)).await
         })?;
 
         end.finish()

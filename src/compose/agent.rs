@@ -76,6 +76,7 @@ impl AgentHandle {
         let tunnel_mode = node.profile.addressing.tunnel;
         let agent_address = SocketAddr::new(node.address, AGENT_PORT);
         let certificate_names = node.names();
+        let problems = node.problems.clone();
 
         let stop = CancellationToken::new();
         let mut tasks = TaskSet::default();
@@ -83,7 +84,14 @@ impl AgentHandle {
 
         let mut agent = Self::spawn_components(clients, node, worker.cluster(), stop, tasks)?;
 
-        let membership = worker.keep(client, certificate_names, tunnel_mode, agent_address, serving);
+        let membership = worker.keep(
+            client,
+            certificate_names,
+            tunnel_mode,
+            agent_address,
+            serving,
+            problems,
+        );
         agent.tasks.spawn_until(&agent.stop, membership);
 
         Ok(agent)

@@ -32,6 +32,7 @@ pub(super) fn report(
         keyring: api.keyring.clone(),
         hostname: api.hostname.clone(),
         is_without_controllers: config.extras.is_without_controllers,
+        problems: config.extras.problems.clone(),
     };
 
     let reporter = HealthReporter::new(parts, peers);

@@ -10,6 +10,7 @@ use kontiki_cluster::config::address::HostAddresses;
 use kontiki_cluster::config::cluster::ClusterSettings;
 use kontiki_cluster::config::joined_network::JoinedNetwork;
 use kontiki_cluster::host_watch::{AddressChange, StartInputs, WatchedAddress, until_address_changes};
+use node_problems::NodeProblems;
 use nodeagent::HostCapacity;
 
 use super::{NodeAddressing, NodeConfig, kubelet, network};
@@ -176,6 +177,7 @@ impl HostWatch {
     /// The failure of `stopped`.
     pub async fn until(
         mut self,
+        problems: NodeProblems,
         stopped: impl Future<Output = Result<(), Failure>>,
     ) -> Result<ProcessEnd, Failure> {
         self.add_settings_of_cluster();
@@ -189,11 +191,11 @@ impl HostWatch {
             .collect();
 
         // It ends with the runtime.
-        tasks::spawn(self.inputs.watch());
+        tasks::spawn(self.inputs.watch(problems.clone()));
 
         tokio::select! {
             result = stopped => result.map(|()| ProcessEnd::Stopped),
-            change = until_address_changes(&addresses) => {
+            change = until_address_changes(&problems, &addresses) => {
                 tracing::warn!(from = %change.from, to = %change.to, "the address of this host has changed, restarting");
                 Ok(ProcessEnd::Moved(change, self.program))
             }

@@ -16,6 +16,7 @@ use kontiki_cluster::config::features::{EnabledComponents, OptionalComponent};
 use netproxy::model::IpFamily;
 use netproxy::policy::{self, POLICIES};
 use netproxy::views::{CacheGroup, UntypedObject};
+use node_problems::NodeProblems;
 use tokio_util::sync::CancellationToken;
 
 const RBAC: &str = "rbac.authorization.k8s.io";
@@ -145,9 +146,10 @@ pub(super) fn policies(
     client: Client,
     node: &str,
     families: Vec<IpFamily>,
+    problems: NodeProblems,
 ) -> (BoxFuture<'static, ()>, Option<nodeagent::NetworkGate>) {
     let enforces = !families.is_empty();
-    let (gate, enforcing) = policy::enforce(client, node.to_owned(), families);
+    let (gate, enforcing) = policy::enforce(client, node.to_owned(), families, problems);
 
     if !enforces {
         return (enforcing, None);

@@ -23,6 +23,7 @@ use kontiki_cluster::renewal::{NodeServingCertificate, server_tls};
 use kontiki_cluster::skew::VERSION;
 use netproxy::host::CopyConfinement;
 use netproxy::model::{HostReservations, IpRange};
+use node_problems::NodeProblems;
 use tasks::TaskSet;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
@@ -137,6 +138,8 @@ pub struct NodeConfig {
     pub name_servers: Vec<SocketAddr>,
     /// How users bring an image to this node if it cannot be pulled.
     pub image_advice: Option<String>,
+    /// Where its components record what the node reports to the cluster.
+    pub problems: NodeProblems,
 }
 
 impl NodeConfig {
@@ -328,6 +331,7 @@ pub(super) fn spawn(
 
     let options = netproxy::ServiceProxyOptions {
         reservations: node.reservations(cluster),
+        mode: node.effective_proxy_mode(),
         node: node.name,
         addresses,
         openings,
@@ -337,7 +341,6 @@ pub(super) fn spawn(
         domain: cluster.cluster_domain.clone(),
         pod_cidrs,
         foreign_pods,
-        mode: node.effective_proxy_mode(),
         settings: node.profile.proxy,
         upstreams: netproxy::dns::DnsUpstreams {
             file: resolv_conf,
@@ -345,6 +348,7 @@ pub(super) fn spawn(
             confinement,
         },
         metrics: metrics.proxy.clone(),
+        problems: node.problems,
         verdict,
     };
 
@@ -477,10 +481,11 @@ fn spawn_features(
         Vec::new()
     };
 
-    let (enforcing, gate) = network::policies(client.clone(), &node.name, families);
+    let (enforcing, gate) = network::policies(client.clone(), &node.name, families, node.problems.clone());
     let addresses = addresses.to_vec();
     let logs_requests = node.features.ingress_access_log;
     let metrics = metrics.proxy.clone();
+    let problems = node.problems.clone();
     let node_ports = openings.ranges.clone();
 
     let name = node.name.clone();
@@ -490,6 +495,7 @@ fn spawn_features(
         node_ports: node_ports.clone(),
         logs_requests,
         metrics: metrics.clone(),
+        problems: problems.clone(),
     };
 
     let serve = move |stop| ingress::serve(client.clone(), name.clone(), options.clone(), stop);
@@ -549,6 +555,7 @@ fn agent_options(node: &NodeConfig, cluster: &ClusterSettings) -> nodeagent::Age
     options.cgroup_root.clone_from(&node.cgroup_parent);
     options.restrict_oom_score_adj = node.restrict_oom_score_adj;
     options.image_advice.clone_from(&node.image_advice);
+    options.problems = node.problems.clone();
     options.cluster_dns = vec![cluster.cluster_dns];
     options.cluster_domain.clone_from(&cluster.cluster_domain);
     VERSION.clone_into(&mut options.version);

@@ -13,6 +13,7 @@ use controllers::LeaderElector;
 use futures::future::BoxFuture;
 use kontiki_cluster::config::cluster::ClusterSettings;
 use kontiki_cluster::node::DNS_PORT;
+use node_problems::NodeProblems;
 use tokio_util::sync::CancellationToken;
 
 use super::certificates::{AuthoritySigner, TokenSigner};
@@ -206,6 +207,7 @@ pub async fn proxy(api: KubeconfigClient, wanted: ProxyConfig) -> Result<(), Fai
         settings: wanted.settings,
         upstreams: netproxy::dns::DnsUpstreams::default(),
         metrics: netproxy::ProxyMetrics::default(),
+        problems: NodeProblems::default(),
         verdict: None,
     };
 

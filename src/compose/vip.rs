@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use kontiki_backup::schedule::is_copy;
 use netproxy::VirtualIp;
+use node_problems::{NodeProblem, NodeProblems};
 use raft_store::Store;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -20,11 +21,11 @@ const SILENCE_MAX: Duration = Duration::from_millis(700);
 const ANNOUNCED: Duration = Duration::from_secs(3);
 
 /// Holds the address while this server leads, until `stop`.
-pub(super) async fn keep(vip: VirtualIp, store: Store, stop: CancellationToken) {
-    controller_runtime::panics::retrying("vip", || follow(&vip, &store, &stop)).await;
+pub(super) async fn keep(vip: VirtualIp, store: Store, problems: NodeProblems, stop: CancellationToken) {
+    controller_runtime::panics::retrying("vip", || follow(&vip, &store, &problems, &stop)).await;
 }
 
-async fn follow(vip: &VirtualIp, store: &Store, stop: &CancellationToken) {
+async fn follow(vip: &VirtualIp, store: &Store, problems: &NodeProblems, stop: &CancellationToken) {
     let mut leadership = store.leadership();
     let mut since = None;
     let mut was_copy = false;
@@ -42,7 +43,7 @@ async fn follow(vip: &VirtualIp, store: &Store, stop: &CancellationToken) {
             !is_copy && store.term().is_some() && store.in_contact(SILENCE_MAX) && !stop.is_cancelled();
 
         since = if may_hold {
-            hold(vip, since)
+            hold(vip, problems, since)
         } else {
             release(vip, since)
         };
@@ -60,14 +61,14 @@ async fn follow(vip: &VirtualIp, store: &Store, stop: &CancellationToken) {
 }
 
 /// Returns since when this server holds the address.
-fn hold(vip: &VirtualIp, since: Option<Instant>) -> Option<Instant> {
+fn hold(vip: &VirtualIp, problems: &NodeProblems, since: Option<Instant>) -> Option<Instant> {
     let address = vip.address();
 
     if let Err(error) = vip.hold() {
         tracing::warn!(%address, %error, "cannot hold the address of --vip, retrying");
 
-        netproxy::problems::note(
-            netproxy::problems::NetworkProblem::VirtualAddress,
+        problems.note(
+            NodeProblem::VirtualAddress,
             format_args!("it cannot hold {address}: {error}"),
         );
 

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use kontiki_backup::schedule::is_copy;
-use netproxy::problems::{self, NetworkProblem};
+use node_problems::{NodeProblem, NodeProblems};
 use raft_store::Store;
 use tokio::net::TcpStream;
 
@@ -15,7 +15,7 @@ const CONNECT_MAX: Duration = Duration::from_secs(3);
 const SILENCE_MAX: Duration = Duration::from_secs(1);
 
 /// Runs for as long as it is polled.
-pub(super) async fn run(address: SocketAddr, store: Store) {
+pub(super) async fn run(address: SocketAddr, store: Store, problems: NodeProblems) {
     loop {
         tokio::time::sleep(CHECK_EVERY).await;
 
@@ -27,8 +27,8 @@ pub(super) async fn run(address: SocketAddr, store: Store) {
             tokio::time::timeout(CONNECT_MAX, TcpStream::connect(address)).await,
             Ok(Ok(_))
         ) {
-            problems::note(
-                NetworkProblem::VirtualAddress,
+            problems.note(
+                NodeProblem::VirtualAddress,
                 format_args!("no server responds at {address}"),
             );
         }

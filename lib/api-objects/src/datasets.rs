@@ -19,8 +19,6 @@ pub const OVERSIZED: &str = "kontiki.local/oversized-volumes";
 /// Annotation of a Node: the volume files in which writes fail or are about to, as `NAME=bytes:SIZE` or `NAME=inodes:SIZE`
 /// separated by commas.
 pub const FULL: &str = "kontiki.local/full-volumes";
-/// Annotation of a Node: why the disk with its volumes is missing. Its other annotations about volumes then stay as they were.
-pub const MISSING_DISK: &str = "kontiki.local/missing-volume-disk";
 /// Annotation of a Node: the complete datasets that it keeps although their volume names another dataset or node, or is gone, as
 /// results of [`Dataset::directory`] separated by commas.
 pub const STRAY: &str = "kontiki.local/stray-copies";

@@ -48,8 +48,8 @@ use futures::future::BoxFuture;
 use netproxy::balancer::has_own_address;
 use netproxy::held_sockets;
 use netproxy::model::{INGRESS_NAMESPACE, SHARED_PROTOCOL};
-use netproxy::problems::{self, NetworkProblem};
 use netproxy::views::{CacheGroup, EndpointSlice, SERVICES, SLICES, UntypedObject, items, port};
+use node_problems::{NodeProblem, NodeProblems};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -71,6 +71,8 @@ pub struct IngressProxyOptions {
     pub logs_requests: bool,
     /// The page that shows the metrics.
     pub metrics: netproxy::ProxyMetrics,
+    /// Where the proxy reports a port that another program has.
+    pub problems: NodeProblems,
 }
 
 /// What outlasts the watch of the API while the connections are drained.
@@ -172,12 +174,13 @@ async fn run(
             let entry = open.entry((node_port, address.clone()));
             let ranges = options.node_ports.clone();
             let own = own_addresses.clone();
+            let problems = options.problems.clone();
 
             let serving = async move {
                 if is_udp(&address) {
-                    datagrams::listen((own, node_port), shared, address).await;
+                    datagrams::listen((own, node_port), shared, address, &problems).await;
                 } else {
-                    accept::serve(open_port(node_port).await, ranges, shared, address).await;
+                    accept::serve(open_port(node_port, &problems).await, ranges, shared, address).await;
                 }
             };
 
@@ -197,7 +200,7 @@ async fn run(
 }
 
 /// Listens on a node port, and reports that as a problem for as long as it waits for it.
-async fn open_port(port: u16) -> tokio::net::TcpListener {
+async fn open_port(port: u16, problems: &NodeProblems) -> tokio::net::TcpListener {
     if let Some(held) = held_sockets::listener(port)
         && held.set_nonblocking(true).is_ok()
         && let Ok(listener) = tokio::net::TcpListener::from_std(held)
@@ -213,7 +216,7 @@ async fn open_port(port: u16) -> tokio::net::TcpListener {
                 held_sockets::add_listener(&listener);
                 return listener;
             }
-            Err(_) => problems::note(NetworkProblem::IngressPort, port),
+            Err(_) => problems.note(NodeProblem::IngressPort, port),
         }
     }
 }

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use controller_runtime::{Client, WatchSource};
+use node_problems::{NodeProblem, NodeProblems};
 use tokio::net::UdpSocket;
 use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior};
@@ -18,7 +19,6 @@ use crate::compile::nftables::{FamilySyntax, syntax};
 use crate::kernel::{Nft, TableMonitor, settings};
 use crate::mode::ProxyMode;
 use crate::model::{IpFamily, IpRange, ServiceExposure, ServiceId};
-use crate::problems::{self, NetworkProblem};
 use crate::routes::NETWORKS;
 use crate::settings::HEALTH_PORT;
 use crate::views::{CacheGroup, NODES, Node};
@@ -59,6 +59,7 @@ pub async fn announce(
     own: IpAddr,
     mode: ProxyMode,
     exposures: ServiceExposures,
+    problems: NodeProblems,
 ) {
     let mut exposed = exposures.announced.subscribe();
     drop(exposed.wait_for(|all| !all.is_empty()).await);
@@ -78,7 +79,7 @@ pub async fn announce(
 
         let Err(error) = announcer.run(client.clone(), &mut exposed).await;
         tracing::warn!(%error, "cannot announce the addresses of load balancers, retrying");
-        problems::note(NetworkProblem::Announcement, &error);
+        problems.note(NodeProblem::Announcement, &error);
         tokio::time::sleep(RETRY).await;
     }
 }

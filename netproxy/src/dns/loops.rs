@@ -13,12 +13,12 @@ use std::time::Duration;
 use futures::future::join_all;
 use hickory_proto::op::{Message, Query};
 use hickory_proto::rr::{Name, RecordType};
+use node_problems::{NodeProblem, NodeProblems};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::forward::exchange;
-use crate::problems::{self, NetworkProblem};
 
 const PAUSE: Duration = Duration::from_secs(3);
 /// How long further failures cause no probe. Names fail all the time for other reasons.
@@ -96,7 +96,7 @@ impl LoopDetector {
     }
 
     /// Probes the suspects and the known loops for as long as it is polled.
-    pub(super) async fn watch(&self) {
+    pub(super) async fn watch(&self, problems: &NodeProblems) {
         loop {
             let mut due = self.state().verdicts.clone();
             due.retain(|_, verdict| !matches!(verdict, LoopVerdict::TrustedSince(_)));
@@ -106,12 +106,12 @@ impl LoopDetector {
                 continue;
             }
 
-            join_all(due.keys().map(|route| self.judge(route))).await;
+            join_all(due.keys().map(|route| self.judge(problems, route))).await;
             tokio::time::sleep(PAUSE).await;
         }
     }
 
-    async fn judge(&self, route: &DomainServer) {
+    async fn judge(&self, problems: &NodeProblems, route: &DomainServer) {
         let (domain, server) = route;
         let is_looping = self.probe(domain, *server).await.unwrap_or(false);
         let mut state = self.state();
@@ -130,8 +130,8 @@ impl LoopDetector {
         }
 
         *verdict = LoopVerdict::Looping;
-        problems::note(
-            NetworkProblem::NameserverLoop,
+        problems.note(
+            NodeProblem::NameserverLoop,
             format_args!("{server}, for the domain {domain}"),
         );
     }

@@ -9,6 +9,7 @@ use futures::FutureExt as _;
 use hickory_proto::op::{Message, ResponseCode};
 use hickory_proto::rr::Name;
 use listener::{ConnectionTracker, TrackedConnection, TrackedStream, share_of_files};
+use node_problems::NodeProblems;
 use parking_lot::RwLock;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, UdpSocket};
@@ -56,6 +57,7 @@ pub struct DnsResolver {
     counts: Arc<DnsMetrics>,
     clients: AllowedClients,
     confinement: CopyConfinement,
+    pub(super) problems: NodeProblems,
     pub(crate) nodes: ResolverNodes,
     /// Cancelled when the zone has been complete for the first time.
     pub(crate) zone_loaded: CancellationToken,
@@ -125,6 +127,7 @@ impl DnsResolver {
             counts: Arc::default(),
             clients: AllowedClients::All,
             confinement: CopyConfinement::default(),
+            problems: NodeProblems::default(),
             nodes: ResolverNodes::default(),
             zone_loaded: CancellationToken::new(),
             routes_loaded: CancellationToken::new(),
@@ -133,6 +136,10 @@ impl DnsResolver {
 
     pub(crate) fn counted_in(self, counts: Arc<DnsMetrics>) -> Self {
         Self { counts, ..self }
+    }
+
+    pub(crate) fn reporting_to(self, problems: NodeProblems) -> Self {
+        Self { problems, ..self }
     }
 
     pub(crate) fn confined_by(self, confinement: CopyConfinement) -> Self {
@@ -191,7 +198,11 @@ impl DnsResolver {
 
     /// Reports nameservers that do not respond or that send queries back, for as long as it is polled.
     pub(crate) async fn watch_nameservers(&self) {
-        futures::future::join(self.silence.watch(), self.loops.watch()).await;
+        futures::future::join(
+            self.silence.watch(&self.problems),
+            self.loops.watch(&self.problems),
+        )
+        .await;
     }
 
     /// A query that causes a panic gets no reply.
@@ -318,6 +329,11 @@ impl DnsResolver {
         if self.loops.catch_probe(name) || !self.confinement.may_forward_queries() {
             let denial = message::failure(query, ResponseCode::NXDomain);
             return bytes(message::encoded(denial, query, datagram));
+        }
+
+        if let Some(addresses) = self.routes.read().hosts.get(name) {
+            let reply = message::with_addresses(query, addresses);
+            return bytes(message::encoded(reply, query, datagram));
         }
 
         let cached = self.cache.read().get(query);

@@ -6,11 +6,11 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use futures::future::join_all;
+use node_problems::{NodeProblem, NodeProblems};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 use super::forward::exchange;
-use crate::problems::{self, NetworkProblem};
 
 const PAUSE: Duration = Duration::from_secs(3);
 /// A recursive query for the nameservers of the root zone. Any reply counts, also a refusal.
@@ -63,7 +63,7 @@ impl NameserverHealth {
     }
 
     /// Asks the suspects for as long as it is polled.
-    pub(super) async fn watch(&self) {
+    pub(super) async fn watch(&self, problems: &NodeProblems) {
         loop {
             let suspects = self.lists().suspects.clone();
 
@@ -75,7 +75,7 @@ impl NameserverHealth {
             join_all(
                 suspects
                     .iter()
-                    .map(|(servers, is_known)| self.ask(servers, *is_known)),
+                    .map(|(servers, is_known)| self.ask(problems, servers, *is_known)),
             )
             .await;
 
@@ -83,7 +83,7 @@ impl NameserverHealth {
         }
     }
 
-    async fn ask(&self, servers: &[SocketAddr], is_known: bool) {
+    async fn ask(&self, problems: &NodeProblems, servers: &[SocketAddr], is_known: bool) {
         let replies = join_all(servers.iter().map(|server| responds(*server))).await;
 
         if replies.contains(&true) {
@@ -91,12 +91,12 @@ impl NameserverHealth {
         }
 
         let problem = if is_known {
-            NetworkProblem::NameserversLost
+            NodeProblem::NameserversLost
         } else {
-            NetworkProblem::NameserversSilent
+            NodeProblem::NameserversSilent
         };
 
-        problems::note(
+        problems.note(
             problem,
             servers
                 .iter()

@@ -8,12 +8,12 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use hickory_proto::rr::Name;
+use node_problems::NodeProblem;
 use values::resolv_conf::{self, Nameserver, ResolvConf};
 
 use super::server::DnsResolver;
 use super::silence;
 use crate::host::CopyConfinement;
-use crate::problems::{self, NetworkProblem};
 
 const READ_EVERY: Duration = Duration::from_secs(3);
 const PORT: u16 = 53;
@@ -83,7 +83,9 @@ impl DnsUpstreams {
             let is_needed = resolver.resolvers_of(&Name::root()) == used;
 
             if is_needed && let Some(file) = self.file_without_nameserver(&found).await {
-                problems::note(NetworkProblem::NameserversMissing, file.display());
+                resolver
+                    .problems
+                    .note(NodeProblem::NameserversMissing, file.display());
             }
         }
     }

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use controller_runtime::{Cache, CacheChange, Client, ObjectKey, ObjectView, ResourceType, WatchSource};
 use futures::future::BoxFuture;
+use node_problems::{NodeProblem, NodeProblems};
 use tokio::sync::mpsc;
 
 use super::gate::{PolicyGate, StartingPod};
@@ -29,6 +30,7 @@ pub fn enforce(
     client: Client,
     node: String,
     families: Vec<IpFamily>,
+    problems: NodeProblems,
 ) -> (PolicyGate, BoxFuture<'static, ()>) {
     let (sender, arrivals) = mpsc::channel(ARRIVALS_MAX);
 
@@ -55,7 +57,7 @@ pub fn enforce(
         loop {
             if let Some(Err(error)) = attempts.run("", enforcer.run()).await {
                 tracing::warn!(%error, "failed to apply NetworkPolicies, retrying");
-                crate::problems::note(crate::problems::NetworkProblem::PolicyRules, &error);
+                problems.note(NodeProblem::PolicyRules, &error);
                 tokio::time::sleep(RETRY).await;
             }
         }

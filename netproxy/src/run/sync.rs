@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use controller_runtime::panics;
 use futures::future::OptionFuture;
+use node_problems::{NodeProblem, NodeProblems};
 use tokio::time::Instant;
 
 use super::backlog::SyncBacklog;
@@ -21,7 +22,6 @@ use crate::inputs::{COMPONENT, ProxyInputs};
 use crate::kernel::{self, TableMonitor};
 use crate::metrics::ProxyMetrics;
 use crate::model::{Frontend, IpFamily, ServiceId};
-use crate::problems::{self, NetworkProblem};
 use crate::proxier::Proxier;
 use crate::watches::InputChanges;
 
@@ -55,6 +55,7 @@ pub(super) struct ServiceProxy<P> {
     family: IpFamily,
     outputs: SyncOutputs,
     metrics: ProxyMetrics,
+    problems: NodeProblems,
     verdict: Option<NetworkReadiness>,
 }
 
@@ -78,6 +79,7 @@ impl<P: Proxier> ServiceProxy<P> {
             pod_set: options.foreign_pods.clone().map(PodSet::new),
             is_applied: false,
             metrics: options.metrics.clone(),
+            problems: options.problems.clone(),
             verdict: options.verdict.clone(),
         }
     }
@@ -91,7 +93,8 @@ impl<P: Proxier> ServiceProxy<P> {
                 .first_rejected()
                 .map(|id| format!("{}/{}", id.namespace, id.name));
 
-            problems::set(NetworkProblem::RejectedService, rejected);
+            self.problems
+                .set_after_grace(NodeProblem::RejectedService, rejected);
             let due = self.backlog.due(Instant::now());
 
             let result = tokio::select! {
@@ -149,7 +152,7 @@ impl<P: Proxier> ServiceProxy<P> {
 
         loop {
             tracing::warn!(%error, "failed to apply service rules, retrying");
-            problems::note(NetworkProblem::ServiceRules, &error);
+            self.problems.note(NodeProblem::ServiceRules, &error);
             let was_applied = std::mem::take(&mut self.is_applied);
             self.metrics.failed();
 

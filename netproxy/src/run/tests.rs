@@ -133,6 +133,7 @@ fn options() -> ServiceProxyOptions {
         settings: ServiceProxySettings::default(),
         upstreams: Default::default(),
         metrics: ProxyMetrics::default(),
+        problems: Default::default(),
         verdict: None,
     }
 }

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, Pod, PodSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use node_problems::NodeProblem;
 use proto::cri::DnsConfig;
 
 use crate::container::isolation::PodIsolation;
@@ -47,7 +48,7 @@ enum SandboxTrialError {
 
 /// Runs a trial after failures of pods, and repeats it until it succeeds.
 pub async fn run(context: &AgentContext) {
-    let metrics = &context.options.metrics;
+    let problems = &context.options.problems;
 
     // An earlier agent has ended during a trial.
     if marker(context).exists() {
@@ -57,7 +58,7 @@ pub async fn run(context: &AgentContext) {
     loop {
         let mut failures = 0_u32;
 
-        if metrics.sandbox_problem().is_none() {
+        if !problems.reported().contains_key(&NodeProblem::NoSandbox) {
             context.sandbox_failed.notified().await;
         }
 
@@ -67,13 +68,13 @@ pub async fn run(context: &AgentContext) {
             // Later errors differ in their ids, and each change would be a write to the Node object.
             if failures == 2 {
                 tracing::warn!(%error, "this node cannot start a sandbox");
-                metrics.set_sandbox_problem(Some(end_of(&error.to_string())));
+                problems.set(NodeProblem::NoSandbox, Some(end_of(&error.to_string())));
             }
 
             tokio::time::sleep(RETRY_PAUSE).await;
         }
 
-        metrics.set_sandbox_problem(None);
+        problems.set(NodeProblem::NoSandbox, None);
         tokio::time::sleep(QUIET_PAUSE).await;
     }
 }

@@ -5,24 +5,22 @@
 //! object, and the report names no other.
 
 mod disks;
-mod runtime;
+mod previous;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use controller_runtime::{Client, ObjectPath, PatchKind};
+use controller_runtime::{Client, ObjectPath, PatchKind, panics};
 use jiff::Timestamp;
 use json_tree::json;
-use netproxy::problems::{self, NetworkProblem};
 use netproxy::views::NODES;
+use node_problems::{NodeProblem, NodeProblems};
 use serde::{Deserialize, Serialize};
 
 use crate::certificates;
-use crate::host_watch::{self, HostProblem};
 use disks::DiskMonitor;
-pub use disks::{DiskPurpose, DiskState};
-pub use runtime::{RuntimeTrouble, set_runtime_trouble};
+use previous::MISSING_DISK;
 
 /// The annotation of a Node with its [`NodeReport`].
 pub const ANNOTATION: &str = "kontiki.local/host-report";
@@ -36,36 +34,18 @@ const REQUEST_MAX: Duration = Duration::from_secs(10);
 /// A runtime that restarts is back within this time.
 const RUNTIME_GRACE: Duration = Duration::from_secs(10);
 
-/// Servers of other versions read this format. They skip the fields and the troubles that they do not know.
+/// Servers of other versions read this format. They skip the fields and the problems that they do not know.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct NodeReport {
-    /// The version of the writer, as in the status of its node. An agent of a version without reports leaves the last one.
+    /// The version of the writer, as in the status of its node. A kubelet that takes over the node leaves the last one.
     pub version: String,
-    /// The disks that need attention.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub disks: BTreeMap<DiskPurpose, DiskState>,
     /// The certificate of an agent that expires first. Servers report theirs themselves.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub certificate: Option<CertificateDates>,
-    /// Whether the certificates of an agent cannot be read.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub has_unreadable_certificates: bool,
-    /// The details by the name of each [`NetworkProblem`].
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub troubles: BTreeMap<String, String>,
-    /// The socket of the container runtime, if it refuses connections.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub dead_runtime: Option<String>,
-    /// The other problems of the runtime, with their details.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub runtime: BTreeMap<RuntimeTrouble, String>,
-    /// How the host of an agent differs from its start, with the details. Servers report that themselves.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub host: BTreeMap<HostProblem, String>,
-    /// The components of an agent that keep panicking.
-    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
-    pub panics: BTreeSet<String>,
+    /// The detail of each problem.
+    #[serde(rename = "troubles", skip_serializing_if = "BTreeMap::is_empty")]
+    pub problems: BTreeMap<NodeProblem, String>,
 }
 
 /// The dates of a certificate.
@@ -88,19 +68,25 @@ pub struct NodeReportSources {
     pub runtime: PathBuf,
     /// Those of the node agent, which learns where the images are.
     pub metrics: nodeagent::AgentMetrics,
+    /// What the components of the node have seen.
+    pub problems: NodeProblems,
     /// The directory with the certificates, if the process is an agent that has joined.
     pub agent_dir: Option<PathBuf>,
 }
 
 impl NodeReport {
-    /// The troubles that this version knows.
-    pub fn troubles(&self) -> impl Iterator<Item = (NetworkProblem, &str)> {
-        self.troubles.iter().filter_map(|(name, detail)| {
-            Some((
-                serde_json::from_value(name.as_str().into()).ok()?,
-                detail.as_str(),
-            ))
-        })
+    /// Reads the report in the annotations of a Node.
+    ///
+    /// # Errors
+    /// The annotation is no report.
+    pub fn read(annotations: &BTreeMap<String, String>) -> serde_json::Result<Option<Self>> {
+        let Some(text) = annotations.get(ANNOTATION) else {
+            return Ok(None);
+        };
+
+        let mut report: Self = serde_json::from_str(text)?;
+        report.problems.extend(previous::problems(text, annotations)?);
+        Ok(Some(report))
     }
 }
 
@@ -124,15 +110,17 @@ pub async fn keep(client: kube::Client, host: NodeReportSources) {
             }
         };
 
-        report.disks = sample_disks(&host, &mut disks).await;
-        report.runtime = runtime::troubles(&host.metrics);
+        report.problems.extend(host.problems.reported());
+        report.problems.extend(sample_disks(&host, &mut disks).await);
 
         if tokio::net::UnixStream::connect(&host.runtime).await.is_ok() {
             runtime_seen = Instant::now();
         }
 
-        report.dead_runtime =
-            (runtime_seen.elapsed() >= RUNTIME_GRACE).then(|| host.runtime.display().to_string());
+        if runtime_seen.elapsed() >= RUNTIME_GRACE {
+            let socket = host.runtime.display().to_string();
+            report.problems.insert(NodeProblem::RuntimeDown, socket);
+        }
 
         let text = serde_json::to_string(&report).expect("plain data");
 
@@ -162,11 +150,12 @@ pub async fn keep(client: kube::Client, host: NodeReportSources) {
 async fn store(client: &Client, node: &str, text: &str) -> Result<(), kube::Error> {
     let present = client.get_metadata(&NODES, "", node).await?.metadata.annotations;
 
-    if present.get(ANNOTATION).is_some_and(|present| present == text) {
+    // Upgrade from 0.5.0: its annotation for a missing disk would stay for ever.
+    if present.get(ANNOTATION).is_some_and(|present| present == text) && !present.contains_key(MISSING_DISK) {
         return Ok(());
     }
 
-    let patch = json!({"metadata": {"annotations": {ANNOTATION: text}}});
+    let patch = json!({"metadata": {"annotations": {ANNOTATION: text, MISSING_DISK: null}}});
 
     client
         .patch(&NODES, ObjectPath::cluster(node), PatchKind::Merge, &patch)
@@ -174,51 +163,55 @@ async fn store(client: &Client, node: &str, text: &str) -> Result<(), kube::Erro
         .map(drop)
 }
 
-async fn sample_disks(host: &NodeReportSources, disks: &mut DiskMonitor) -> BTreeMap<DiskPurpose, DiskState> {
+async fn sample_disks(host: &NodeReportSources, monitor: &mut DiskMonitor) -> BTreeMap<NodeProblem, String> {
     let paths = [
-        (DiskPurpose::Pods, Some(host.pods_dir.clone())),
-        (DiskPurpose::Images, host.metrics.images_dir()),
-        (DiskPurpose::Volumes, Some(api_objects::directories::ROOT.into())),
+        ("pods", Some(host.pods_dir.clone())),
+        ("images", host.metrics.images_dir()),
+        ("volumes", Some(api_objects::directories::ROOT.into())),
     ];
 
-    let mut states = BTreeMap::new();
+    let mut problems = BTreeMap::new();
 
-    for (disk, path) in paths {
-        let Some(path) = path else { continue };
-        states.extend(disks.sample(disk, path).await.map(|state| (disk, state)));
+    for (purpose, path) in paths {
+        if let Some(path) = path
+            && let Some(problem) = monitor.sample(purpose, path).await
+        {
+            disks::add(&mut problems, problem, purpose);
+        }
     }
 
-    states
+    problems
 }
 
-/// Reads the present state of the host. This function blocks.
+/// Begins a report with the certificates and the panics of an agent. Servers report theirs themselves. This function blocks.
 fn sample(agent_dir: Option<&Path>) -> NodeReport {
-    let troubles = problems::lasting()
-        .into_iter()
-        .map(|(trouble, detail)| (format!("{trouble:?}"), detail));
-
-    let version = k8s::version::GIT_VERSION.to_owned();
-
     let mut report = NodeReport {
-        version,
-        troubles: troubles.collect(),
+        version: k8s::version::GIT_VERSION.to_owned(),
         ..NodeReport::default()
     };
 
-    if let Some(dir) = agent_dir {
-        report.host = host_watch::problems();
-        report.certificate = first_certificate(dir);
-        report.has_unreadable_certificates = report.certificate.is_none();
+    let Some(dir) = agent_dir else { return report };
+    report.certificate = first_certificate(dir);
 
-        report.panics.extend(
-            controller_runtime::panics::series()
-                .into_iter()
-                .map(|(component, _)| component.to_owned()),
-        );
+    if report.certificate.is_none() {
+        report
+            .problems
+            .insert(NodeProblem::CertificatesUnreadable, String::new());
+    }
 
-        report.panics.extend(
-            (!controller_runtime::panics::set_aside().is_empty()).then(|| "service-proxy".to_owned()),
-        );
+    let mut panicked: BTreeSet<&str> = panics::series()
+        .into_iter()
+        .map(|(component, _)| component)
+        .collect();
+
+    if !panics::set_aside().is_empty() {
+        panicked.insert("service-proxy");
+    }
+
+    if !panicked.is_empty() {
+        report
+            .problems
+            .insert(NodeProblem::Panicked, Vec::from_iter(panicked).join(", "));
     }
 
     report

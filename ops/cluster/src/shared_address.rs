@@ -7,17 +7,21 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use command::failure::{Failure, FailureCode};
+use node_problems::{NodeProblem, NodeProblems};
 use raft_store::peers::Member;
 
 use crate::config::address::is_primary;
-use crate::host_watch::{HostProblem, set_problem};
 use crate::servers::ServerPool;
 
 const CHECK_EVERY: Duration = Duration::from_secs(5);
 
 /// Records the problem on a worker node, for as long as it is polled. A node that needs a tunnel is in another private network,
 /// where an equal address is no mistake.
-pub(crate) async fn watch(servers: &ServerPool, is_in_same_network: impl Fn() -> bool) {
+pub(crate) async fn watch(
+    problems: &NodeProblems,
+    servers: &ServerPool,
+    is_in_same_network: impl Fn() -> bool,
+) {
     let mut suspects = Vec::new();
 
     loop {
@@ -36,7 +40,7 @@ pub(crate) async fn watch(servers: &ServerPool, is_in_same_network: impl Fn() ->
         }
 
         if found == suspects {
-            set_problem(HostProblem::ServerAddress, &found);
+            problems.set_and_log(NodeProblem::ServerAddress, &found);
         }
 
         suspects = found;
@@ -68,7 +72,7 @@ pub(crate) fn check_members(
                 "a server advertises {}, and this host has that address too",
                 members[0].address
             ))
-            .fix(HostProblem::ServerAddress.fix()),
+            .fix(NodeProblem::ServerAddress.fix()),
     )
 }
 

@@ -25,6 +25,7 @@ use controller_runtime::{ResourceType, TypedWatcher, WatchSource, WatcherEvent};
 use jiff::Timestamp;
 use k8s::k8s_openapi::api::core::v1::Endpoints;
 use k8s::k8s_openapi::api::core::v1::Node as NodeObject;
+use node_problems::NodeProblems;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use tokio::sync::watch;
@@ -160,12 +161,16 @@ impl JoinedWorker {
         mode: TunnelMode,
         agent: SocketAddr,
         serving: watch::Sender<nodeagent::ServerTls>,
+        problems: NodeProblems,
     ) {
         let tunnel = NodeTunnel::new(mode, agent);
+        let servers = self.servers.clone();
+        let watch_addresses = || shared_address::watch(&problems, &servers, || tunnel.is_unneeded());
 
-        Arc::new(self.joined)
-            .keep(client, self.servers, names, self.host_key, tunnel, serving)
-            .await;
+        tokio::join!(
+            Arc::new(self.joined).keep(client, self.servers, names, self.host_key, &tunnel, serving),
+            retrying("shared-address", watch_addresses),
+        );
     }
 }
 
@@ -362,7 +367,7 @@ impl JoinedCluster {
         servers: Arc<ServerPool>,
         names: Vec<String>,
         host_key: String,
-        tunnel: NodeTunnel,
+        tunnel: &NodeTunnel,
         serving: watch::Sender<nodeagent::ServerTls>,
     ) {
         let name = names[0].clone();
@@ -388,7 +393,7 @@ impl JoinedCluster {
         };
         let renew_serving = || {
             self.clone()
-                .renew_serving(client.clone(), &names, &tunnel, serving.clone())
+                .renew_serving(client.clone(), &names, tunnel, serving.clone())
         };
 
         tokio::join!(
@@ -398,8 +403,6 @@ impl JoinedCluster {
             retrying("tunnel", || tunnel.keep(&servers, client.clone(), &name)),
             retrying("server-list", follow_servers),
             retrying("server-check", || servers.check()),
-            retrying("shared-address", || shared_address::watch(&servers, || tunnel
-                .is_unneeded())),
             retrying("client-certificate", renew_client),
             retrying("serving-certificate", renew_serving),
         );

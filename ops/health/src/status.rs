@@ -24,7 +24,6 @@ mod disks;
 mod error;
 mod facts;
 mod finding;
-mod host_problems;
 mod incidents;
 mod keys;
 mod metrics;

@@ -17,6 +17,7 @@ use std::time::{Duration, Instant};
 use command::failure::{Failure, FailureCode, FailureContext};
 use command::process::run;
 use command::shell;
+use node_problems::NodeProblems;
 use nodeagent::runtime::report::{self, SHARED_PLUGIN_DIR};
 use nodeagent::{leftovers, selinux};
 
@@ -165,11 +166,11 @@ OOMScoreAdjust=-999
 
 /// Call it at the start of a node. It adapts the service to the host, now and while the process runs, or watches a runtime that
 /// the user runs. After a failure, the node waits for its runtime.
-pub fn refresh(endpoint: &Path, has_own_network: bool) {
+pub fn refresh(endpoint: &Path, has_own_network: bool, problems: NodeProblems) {
     if is_used(endpoint) {
-        follow::own(has_own_network);
+        follow::own(problems, has_own_network);
     } else {
-        follow::foreign(socket_of(endpoint));
+        follow::foreign(problems, socket_of(endpoint));
     }
 }
 

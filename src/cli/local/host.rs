@@ -23,6 +23,7 @@ use kontiki_local::host::{API_PORT, HostProgress, ONLY_PODS, admitting, done, en
 use kontiki_local::layout::{ClusterLayout, HostLayout, LocalRole};
 use kontiki_local::settings::{LocalCni, LocalSettings};
 use kontiki_local::{ExistingCluster, containerd, names, processes, sources};
+use node_problems::NodeProblems;
 use nodeagent::KubeletConfiguration;
 
 use crate::compose::{self, NodeConfig, scheduler};
@@ -405,6 +406,7 @@ fn node(
         } else {
             vec![names::server(host.address())]
         },
+        problems: NodeProblems::default(),
         image_advice: settings
             .offline
             .then(|| format!("this cluster is offline; load the image with: {load}")),

@@ -134,6 +134,7 @@ pub(super) fn spawn_report(
         pods_dir: node.pods_dir.clone(),
         runtime: node.runtime_endpoint.clone(),
         metrics: metrics.agent.clone(),
+        problems: node.problems.clone(),
         agent_dir: clients.agent_dir.clone(),
     };
 

@@ -106,6 +106,6 @@ async fn a_worker_follows_its_address_and_reports_other_changes() -> Result<()> 
     let mut worker = agent(&site, &["--node-ip", "192.168.56.22"])?;
     worker.runs_until(|log| log.contains("node is Ready"))?;
     lease(&site, 23)?;
-    reports(&site, &["addressLost"], &["HostAddressLost"]).await?;
+    reports(&site, &["AddressLost"], &["HostAddressLost"]).await?;
     shows(&site, NODE, ADDRESS, json!("192.168.56.22")).await
 }

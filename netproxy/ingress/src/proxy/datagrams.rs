@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
-use netproxy::problems::{self, NetworkProblem};
 use netproxy::shares::{CapacityHold, network};
+use node_problems::{NodeProblem, NodeProblems};
 use tokio::net::UdpSocket;
 use tokio::task::JoinSet;
 
@@ -45,20 +45,22 @@ pub async fn listen(
     (addresses, port): (Vec<IpAddr>, u16),
     (proxy, workers): (Arc<IngressProxy>, Arc<ProxyWorkers>),
     address: ListenerAddress,
+    problems: &NodeProblems,
 ) {
     let mut sockets = JoinSet::new();
 
     for own in addresses {
         let proxy = proxy.clone();
         let address = address.clone();
-        let serving = async move { serve(bind((own, port).into()).await, proxy, address).await };
+        let binding = bind((own, port).into(), problems.clone());
+        let serving = async move { serve(binding.await, proxy, address).await };
         sockets.spawn_on(serving, &workers.least_busy().runtime);
     }
 
     sockets.join_next().await;
 }
 
-async fn bind(address: SocketAddr) -> UdpSocket {
+async fn bind(address: SocketAddr, problems: NodeProblems) -> UdpSocket {
     loop {
         match UdpSocket::bind(address).await {
             Ok(socket) => return socket,
@@ -66,7 +68,7 @@ async fn bind(address: SocketAddr) -> UdpSocket {
         }
 
         tokio::time::sleep(CHECKED_EVERY).await;
-        problems::note(NetworkProblem::IngressPort, address.port());
+        problems.note(NodeProblem::IngressPort, address.port());
     }
 }
 

@@ -6,10 +6,11 @@ use std::io;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use api_objects::datasets::{Dataset, FULL, MISSING_DISK, OVERSIZED, SPACE, STRAY, VolumeSpace};
+use api_objects::datasets::{Dataset, FULL, OVERSIZED, SPACE, STRAY, VolumeSpace};
 use api_objects::directories::ROOT;
 use json_tree::{Value, json};
 use k8s_openapi::api::core::v1::Node;
+use node_problems::NodeProblem;
 
 use crate::context::AgentContext;
 use crate::usage::disk::{FsStats, file_system};
@@ -34,52 +35,48 @@ pub(super) struct VolumeDiskReporter {
 }
 
 /// The value of [`SPACE`] for a Node that has none. It reads no directory, and therefore errs on the side of less room.
-pub async fn first_space(shared: &AgentContext) -> String {
-    let room = VolumeDiskMeter::new(shared).await.read();
+pub async fn first_space(context: &AgentContext) -> String {
+    let room = VolumeDiskMeter::new(context).await.read();
 
     json!(datasets::space(room, &datasets::list().unwrap_or_default(), 0)).to_string()
 }
 
 /// Returns whether the disk with the volumes is there. Without it, the node offers no room to new claims.
-pub(super) async fn has_disk(shared: &AgentContext, node: &Node) -> io::Result<bool> {
-    let missing = datasets::missing_disk(shared).await;
+pub(super) async fn has_disk(context: &AgentContext, node: &Node) -> io::Result<bool> {
+    let missing = datasets::missing_disk(context).await;
+    context
+        .options
+        .problems
+        .set(NodeProblem::VolumeDiskMissing, missing.clone());
 
-    if missing.as_ref()
-        != node
-            .metadata
-            .annotations
-            .as_ref()
-            .and_then(|all| all.get(MISSING_DISK))
-    {
-        let mut annotations = json!({ MISSING_DISK: missing });
+    let Some(reason) = missing else { return Ok(true) };
 
-        if let Some(reason) = &missing {
-            tracing::warn!(reason, "waiting for a disk");
+    let no_room = VolumeSpace {
+        bytes: 0,
+        has_volume_files: true,
+    };
 
-            annotations[SPACE] = json!(VolumeSpace {
-                bytes: 0,
-                has_volume_files: true,
-            })
-            .to_string()
-            .into();
-        }
+    let offered = node.metadata.annotations.as_ref().and_then(|all| all.get(SPACE));
 
-        deleted::patch_node(shared, json!({ "annotations": annotations })).await?;
+    if offered.and_then(|text| VolumeSpace::parse(text)) != Some(no_room) {
+        tracing::warn!(reason, "waiting for a disk");
+        let annotations = json!({ SPACE: json!(no_room).to_string() });
+        deleted::patch_node(context, json!({ "annotations": annotations })).await?;
     }
 
-    Ok(missing.is_none())
+    Ok(false)
 }
 
 impl VolumeDiskReporter {
-    pub(super) async fn sync(&mut self, shared: &AgentContext, node: &Node) -> io::Result<()> {
+    pub(super) async fn sync(&mut self, context: &AgentContext, node: &Node) -> io::Result<()> {
         let annotation = |key: &str| node.metadata.annotations.as_ref()?.get(key).map(String::as_str);
 
-        let Some(directories) = shared.options.metrics.sizes().volumes() else {
+        let Some(directories) = context.options.metrics.sizes().volumes() else {
             return Ok(());
         };
 
         let loose = self.deleted_bytes().await? + directories.values().map(|one| one.used.bytes).sum::<u64>();
-        let gauge = VolumeDiskMeter::new(shared).await;
+        let gauge = VolumeDiskMeter::new(context).await;
         let all = datasets::list()?;
         let mut changes = BTreeMap::<&str, Value>::new();
         let reported = annotation(SPACE).and_then(VolumeSpace::parse);
@@ -92,11 +89,11 @@ impl VolumeDiskReporter {
 
         let of_directories = directories
             .iter()
-            .filter_map(|(place, one)| Some((place, one.used.bytes, one.size?)));
+            .filter_map(|(dataset, one)| Some((dataset, one.used.bytes, one.size?)));
 
         let uses = all.iter().filter_map(use_of_volume_file).chain(of_directories);
         let oversized = oversized(annotation(OVERSIZED).unwrap_or(""), uses);
-        let strays = self.strays(shared, &all, annotation(STRAY).unwrap_or("")).await;
+        let strays = self.strays(context, &all, annotation(STRAY).unwrap_or("")).await;
 
         let full = all
             .iter()
@@ -114,7 +111,7 @@ impl VolumeDiskReporter {
         if changes.is_empty() {
             Ok(())
         } else {
-            deleted::patch_node(shared, json!({ "annotations": changes })).await
+            deleted::patch_node(context, json!({ "annotations": changes })).await
         }
     }
 
@@ -140,12 +137,12 @@ impl VolumeDiskReporter {
     /// Each dataset that no volume has named at two checks in a row, or at one if the Node lists it already.
     async fn strays(
         &mut self,
-        shared: &AgentContext,
+        context: &AgentContext,
         all: &[ListedDataset],
         reported: &str,
     ) -> BTreeSet<String> {
         self.strays
-            .retain(|place, _| all.iter().any(|dataset| dataset.place == *place));
+            .retain(|stray, _| all.iter().any(|listed| listed.place == *stray));
 
         let pause = if self.strays.values().all(|is_confirmed| *is_confirmed) {
             STRAYS_EVERY
@@ -156,16 +153,16 @@ impl VolumeDiskReporter {
         if self.checked.is_none_or(|at| at.elapsed() >= pause) {
             self.checked = Some(Instant::now());
 
-            for ListedDataset { place, .. } in all.iter().filter(|dataset| dataset.is_complete) {
-                let Ok(volume) = deleted::volume(shared, &place.volume).await else {
+            for ListedDataset { place: dataset, .. } in all.iter().filter(|listed| listed.is_complete) {
+                let Ok(volume) = deleted::volume(context, &dataset.volume).await else {
                     continue;
                 };
 
-                let was_suspect = self.strays.remove(place).is_some()
-                    || reported.split(',').any(|name| name == place.directory());
+                let was_suspect = self.strays.remove(dataset).is_some()
+                    || reported.split(',').any(|name| name == dataset.directory());
 
-                if volume.is_none_or(|volume| Dataset::of(&volume).is_some_and(|named| named != *place)) {
-                    self.strays.insert(place.clone(), was_suspect);
+                if volume.is_none_or(|volume| Dataset::of(&volume).is_some_and(|named| named != *dataset)) {
+                    self.strays.insert(dataset.clone(), was_suspect);
                 }
             }
         }
@@ -173,7 +170,7 @@ impl VolumeDiskReporter {
         self.strays
             .iter()
             .filter(|(_, is_confirmed)| **is_confirmed)
-            .map(|(place, _)| place.directory())
+            .map(|(dataset, _)| dataset.directory())
             .collect()
     }
 }
@@ -240,8 +237,8 @@ fn oversized<'a>(reported: &str, uses: impl Iterator<Item = (&'a Dataset, u64, u
         .filter_map(|(name, bytes)| Some((name, bytes.parse().ok()?)))
         .collect();
 
-    let item = |(place, used, size): (&Dataset, u64, u64)| {
-        let before = reported.get(place.volume.as_str()).copied();
+    let item = |(dataset, used, size): (&Dataset, u64, u64)| {
+        let before = reported.get(dataset.volume.as_str()).copied();
 
         let is_similar =
             |before: &u64| (*before > size) == (used > size) && (before / 2..before * 2).contains(&used);
@@ -250,7 +247,7 @@ fn oversized<'a>(reported: &str, uses: impl Iterator<Item = (&'a Dataset, u64, u
 
         is_listed.then(|| {
             (
-                place.volume.to_string(),
+                dataset.volume.to_string(),
                 before.filter(is_similar).unwrap_or(used),
             )
         })
@@ -271,7 +268,7 @@ mod tests {
 
     #[test]
     fn the_report_of_a_full_volume_changes_rarely() {
-        let place = Dataset::parse("pvc-a").unwrap();
+        let dataset = Dataset::parse("pvc-a").unwrap();
         let mut reported = String::new();
 
         for (used, expected) in [
@@ -284,7 +281,7 @@ mod tests {
             (2002, "pvc-a=2002"),
             (850, ""),
         ] {
-            reported = oversized(&reported, [(&place, used, 1000)].into_iter())
+            reported = oversized(&reported, [(&dataset, used, 1000)].into_iter())
                 .into_iter()
                 .collect();
 

@@ -7,7 +7,8 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use super::record::{HostProblem, set_problem};
+use node_problems::{NodeProblem, NodeProblems};
+
 use crate::config::address::{self, HostAddresses, InterfaceAddress};
 use crate::config::joined_network::JoinedNetwork;
 
@@ -46,13 +47,14 @@ enum AddressState {
 }
 
 /// Records the problems of the addresses, and returns when one of them has been replaced.
-pub async fn until_address_changes(addresses: &[WatchedAddress]) -> AddressChange {
+pub async fn until_address_changes(problems: &NodeProblems, addresses: &[WatchedAddress]) -> AddressChange {
     let sample = || addresses.iter().map(WatchedAddress::sample).collect();
 
-    follow(addresses, sample).await
+    follow(problems, addresses, sample).await
 }
 
 async fn follow(
+    problems: &NodeProblems,
     addresses: &[WatchedAddress],
     mut sample: impl FnMut() -> Vec<AddressState>,
 ) -> AddressChange {
@@ -87,8 +89,8 @@ async fn follow(
             }
         }
 
-        set_problem(HostProblem::RouteChanged, &bypassed);
-        set_problem(HostProblem::AddressLost, &lost);
+        problems.set_and_log(NodeProblem::RouteChanged, &bypassed);
+        problems.set_and_log(NodeProblem::AddressLost, &lost);
     }
 }
 
@@ -269,7 +271,7 @@ mod tests {
         let lasting = Replaced(ip("10.0.0.7"));
         let mut states = [brief, brief, Unchanged, Lost, brief, lasting, lasting, lasting].into_iter();
 
-        let change = follow(&own, || vec![states.next().unwrap()]).await;
+        let change = follow(&NodeProblems::default(), &own, || vec![states.next().unwrap()]).await;
 
         assert_eq!(change.to, ip("10.0.0.7"));
     }

@@ -11,13 +11,17 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::record::{HostProblem, set_problem};
+use node_problems::{NodeProblem, NodeProblems};
 
 const SAMPLE_EVERY: Duration = Duration::from_secs(10);
 /// Of a longer file, such as a program, the beginning and the length are compared.
 const COMPARED_BYTES_MAX: u64 = 1 << 20;
 /// The problems that only this module records.
-const PROBLEMS: [HostProblem; 3] = [HostProblem::Changed, HostProblem::Shrunk, HostProblem::Unfit];
+const PROBLEMS: [NodeProblem; 3] = [
+    NodeProblem::HostChanged,
+    NodeProblem::HostShrunk,
+    NodeProblem::HostUnfit,
+];
 
 /// The things that a process has read at its start.
 #[derive(Default)]
@@ -27,9 +31,9 @@ struct StartInput {
     /// As users know it, such as `the MTU` or the path of a file.
     name: String,
     /// Reads the input again, and returns the problem if it differs.
-    compare: Box<dyn FnMut() -> Option<HostProblem> + Send>,
+    compare: Box<dyn FnMut() -> Option<NodeProblem> + Send>,
     /// The result of the last comparison.
-    last: Option<HostProblem>,
+    last: Option<NodeProblem>,
 }
 
 /// What changes when a file is written or replaced: the inode, the length and the time of the last change.
@@ -44,7 +48,9 @@ impl StartInputs {
     ) {
         let first = read();
 
-        self.add(name, move || (read() != first).then_some(HostProblem::Changed));
+        self.add(name, move || {
+            (read() != first).then_some(NodeProblem::HostChanged)
+        });
     }
 
     /// Adds a file, or a folder with the names and lengths of its files. It may be missing.
@@ -84,17 +90,17 @@ impl StartInputs {
 
         self.add(name, move || match read()? {
             now if now.abs_diff(first) <= tolerance => None,
-            now if now < first => Some(HostProblem::Shrunk),
-            _ => Some(HostProblem::Changed),
+            now if now < first => Some(NodeProblem::HostShrunk),
+            _ => Some(NodeProblem::HostChanged),
         });
     }
 
     /// Adds a condition without which a start is refused. `violation` describes the opposite.
     pub fn requirement(&mut self, violation: &str, holds: impl Fn() -> bool + Send + 'static) {
-        self.add(violation, move || (!holds()).then_some(HostProblem::Unfit));
+        self.add(violation, move || (!holds()).then_some(NodeProblem::HostUnfit));
     }
 
-    fn add(&mut self, name: &str, compare: impl FnMut() -> Option<HostProblem> + Send + 'static) {
+    fn add(&mut self, name: &str, compare: impl FnMut() -> Option<NodeProblem> + Send + 'static) {
         self.0.push(StartInput {
             name: name.to_owned(),
             compare: Box::new(compare),
@@ -103,16 +109,17 @@ impl StartInputs {
     }
 
     /// Records the changes for as long as it is polled.
-    pub async fn watch(mut self) {
+    pub async fn watch(mut self, problems: NodeProblems) {
         loop {
             tokio::time::sleep(SAMPLE_EVERY).await;
+            let problems = problems.clone();
 
             // A file may be on a disk that hangs.
             let sampling = tasks::spawn_blocking(move || {
                 let mut changes = self.sample();
 
                 for problem in PROBLEMS {
-                    set_problem(problem, &changes.remove(&problem).unwrap_or_default());
+                    problems.set_and_log(problem, &changes.remove(&problem).unwrap_or_default());
                 }
 
                 self
@@ -128,7 +135,7 @@ impl StartInputs {
     }
 
     /// The names of the inputs that have differed twice in a row. A package that is upgraded lacks its files for a moment.
-    fn sample(&mut self) -> BTreeMap<HostProblem, Vec<String>> {
+    fn sample(&mut self) -> BTreeMap<NodeProblem, Vec<String>> {
         let mut changes = BTreeMap::<_, Vec<_>>::new();
 
         for input in &mut self.0 {
@@ -189,7 +196,7 @@ mod tests {
     use super::*;
 
     /// The problems after a state has lasted.
-    fn lasting(inputs: &mut StartInputs) -> Vec<HostProblem> {
+    fn lasting(inputs: &mut StartInputs) -> Vec<NodeProblem> {
         inputs.sample();
         inputs.sample().into_keys().collect()
     }
@@ -210,9 +217,9 @@ mod tests {
         assert_eq!(lasting(&mut inputs), []);
 
         replace("the second");
-        assert_eq!(lasting(&mut inputs), [HostProblem::Changed]);
+        assert_eq!(lasting(&mut inputs), [NodeProblem::HostChanged]);
         assert_eq!(
-            inputs.sample()[&HostProblem::Changed],
+            inputs.sample()[&NodeProblem::HostChanged],
             [file.display().to_string()]
         );
 
@@ -231,7 +238,7 @@ mod tests {
         assert_eq!(lasting(&mut inputs), []);
 
         std::fs::write(images.join("shop.tar"), "").unwrap();
-        assert_eq!(lasting(&mut inputs), [HostProblem::Changed]);
+        assert_eq!(lasting(&mut inputs), [NodeProblem::HostChanged]);
     }
 
     #[test]
@@ -244,8 +251,8 @@ mod tests {
         for (now, expected) in [
             (900, None),
             (1100, None),
-            (899, Some(HostProblem::Shrunk)),
-            (2000, Some(HostProblem::Changed)),
+            (899, Some(NodeProblem::HostShrunk)),
+            (2000, Some(NodeProblem::HostChanged)),
         ] {
             amount.store(now, Relaxed);
             assert_eq!(lasting(&mut inputs).pop(), expected, "{now}");

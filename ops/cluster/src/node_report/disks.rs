@@ -1,4 +1,4 @@
-//! Reduces the measurements of a node's disks to states that change rarely.
+//! Reduces the measurements of a node's disks to problems that change rarely.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -6,7 +6,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use serde::{Deserialize, Serialize};
+use node_problems::NodeProblem;
 use tokio::sync::oneshot;
 
 use crate::disk_space::{FreeSpaceTrend, lacks_bytes, lacks_inodes};
@@ -14,40 +14,14 @@ use crate::disk_space::{FreeSpaceTrend, lacks_bytes, lacks_inodes};
 /// A network file system without its server never responds.
 const MEASURE_MAX: Duration = Duration::from_secs(10);
 
-/// What a node uses a disk for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub enum DiskPurpose {
-    /// The files of pods.
-    Pods,
-    /// The images of containers.
-    Images,
-    /// The built-in volumes.
-    Volumes,
-}
-
-/// What is wrong with a disk.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub enum DiskState {
-    /// It is short of space.
-    Full,
-    /// It is short of inodes.
-    WithoutInodes,
-    /// It will be full within a day.
-    FillingUp,
-    /// The disk cannot be measured, or a later version has reported its state.
-    #[serde(other)]
-    Unknown,
-}
-
+/// The disks, by what the node uses them for.
 #[derive(Default)]
-pub(super) struct DiskMonitor(BTreeMap<DiskPurpose, WatchedDisk>);
+pub(super) struct DiskMonitor(BTreeMap<&'static str, WatchedDisk>);
 
 #[derive(Default)]
 struct WatchedDisk {
     trend: FreeSpaceTrend,
-    state: Option<DiskState>,
+    state: Option<NodeProblem>,
     hanging: Option<oneshot::Receiver<DiskMeasurement>>,
 }
 
@@ -63,13 +37,13 @@ struct DiskLevels {
 
 impl DiskMonitor {
     /// Measures the disk of a directory. `None` if it needs no attention.
-    pub(super) async fn sample(&mut self, disk: DiskPurpose, path: PathBuf) -> Option<DiskState> {
-        let watched = self.0.entry(disk).or_default();
+    pub(super) async fn sample(&mut self, purpose: &'static str, path: PathBuf) -> Option<NodeProblem> {
+        let watched = self.0.entry(purpose).or_default();
 
         let (device, levels) = match watched.run(MEASURE_MAX, move || measure(&path)).await {
             // The directory of the volumes is created with the first one.
             Err(error) if error.kind() == io::ErrorKind::NotFound => return None,
-            Err(_) => return Some(DiskState::Unknown),
+            Err(_) => return Some(NodeProblem::DiskUnmeasured),
             Ok(measured) => measured,
         };
 
@@ -79,7 +53,7 @@ impl DiskMonitor {
             .extend(device, [levels.bytes.0, levels.inodes.0], Instant::now())
             .is_some();
 
-        *state = shortage(levels, *state).or(is_filling.then_some(DiskState::FillingUp));
+        *state = shortage(levels, *state).or(is_filling.then_some(NodeProblem::DiskFillingUp));
         *state
     }
 }
@@ -113,6 +87,14 @@ impl WatchedDisk {
     }
 }
 
+/// Adds the purpose of a disk to the detail of its problem.
+pub(super) fn add(problems: &mut BTreeMap<NodeProblem, String>, problem: NodeProblem, purpose: &str) {
+    problems
+        .entry(problem)
+        .and_modify(|detail| *detail = format!("{detail}, {purpose}"))
+        .or_insert_with(|| purpose.to_owned());
+}
+
 fn measure(path: &Path) -> DiskMeasurement {
     let stat = nix::sys::statvfs::statvfs(path)?;
     let bytes = |blocks: u64| blocks.saturating_mul(stat.fragment_size());
@@ -126,7 +108,7 @@ fn measure(path: &Path) -> DiskMeasurement {
 }
 
 /// A shortage ends a little above the limit at which it begins, so that a disk near the limit does not cause writes.
-fn shortage(DiskLevels { bytes, inodes }: DiskLevels, before: Option<DiskState>) -> Option<DiskState> {
+fn shortage(DiskLevels { bytes, inodes }: DiskLevels, before: Option<NodeProblem>) -> Option<NodeProblem> {
     let counted = |free: u64, state| {
         if before == Some(state) {
             free - free / 10
@@ -136,9 +118,9 @@ fn shortage(DiskLevels { bytes, inodes }: DiskLevels, before: Option<DiskState>)
     };
 
     match () {
-        () if lacks_bytes(counted(bytes.0, DiskState::Full), bytes.1) => Some(DiskState::Full),
-        () if lacks_inodes(counted(inodes.0, DiskState::WithoutInodes), inodes.1) => {
-            Some(DiskState::WithoutInodes)
+        () if lacks_bytes(counted(bytes.0, NodeProblem::DiskFull), bytes.1) => Some(NodeProblem::DiskFull),
+        () if lacks_inodes(counted(inodes.0, NodeProblem::DiskWithoutInodes), inodes.1) => {
+            Some(NodeProblem::DiskWithoutInodes)
         }
         () => None,
     }
@@ -146,16 +128,16 @@ fn shortage(DiskLevels { bytes, inodes }: DiskLevels, before: Option<DiskState>)
 
 #[test]
 fn a_disk_near_the_limit_keeps_its_state() {
-    use DiskState::{Full, WithoutInodes};
+    use NodeProblem::{DiskFull, DiskWithoutInodes};
     let mut state = None;
 
     for (bytes, inodes, expected) in [
         (101, 500, None),
-        (99, 500, Some(Full)),
-        (105, 500, Some(Full)),
+        (99, 500, Some(DiskFull)),
+        (105, 500, Some(DiskFull)),
         (120, 500, None),
-        (120, 49, Some(WithoutInodes)),
-        (120, 52, Some(WithoutInodes)),
+        (120, 49, Some(DiskWithoutInodes)),
+        (120, 52, Some(DiskWithoutInodes)),
         (120, 60, None),
     ] {
         state = shortage(

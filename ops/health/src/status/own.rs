@@ -14,6 +14,7 @@ use json_tree::Value;
 use kontiki_backup::files::is_url;
 use kontiki_backup::request::BackupReport;
 use kontiki_backup::schedule::{BackupRunner, BackupSchedule};
+use node_problems::NodeProblems;
 use parking_lot::Mutex;
 use raft_store::{MemberInfo, Store};
 
@@ -24,6 +25,7 @@ use super::catalog::FindingName;
 use super::disks::{self, DiskGauge, ServerDisk};
 use super::error::FactError;
 use super::finding::HealthFinding;
+use super::served::problems;
 use super::storage::{self, DataDirChecks};
 use super::summary::ServerSummary;
 use super::{keys, process};
@@ -52,6 +54,8 @@ pub struct ServerParts {
     pub hostname: String,
     /// Whether it runs no controllers while it leads.
     pub is_without_controllers: bool,
+    /// The problems of its host. Its node reports its own.
+    pub problems: NodeProblems,
 }
 
 /// The checks of this server, and what they remember.
@@ -428,6 +432,7 @@ impl ServerChecks {
 
     fn check_process(&self, server: &ServerSelector) -> Vec<HealthFinding> {
         let mut found = process::of_components(server, &self.store().view());
+        found.extend(problems::of_server(server, &self.parts.problems));
 
         let young = self
             .started

@@ -122,8 +122,6 @@ pub(super) fn of_components(server: &ServerSelector, view: &View) -> Vec<HealthF
         })
         .collect();
 
-    found.extend(super::served::of_virtual_address(server));
-    found.extend(super::host_problems::of_server(server));
     found.extend(set_aside(&controller_runtime::panics::set_aside(), view));
 
     found.extend(

@@ -22,10 +22,10 @@ mod outcome;
 mod past;
 mod pods;
 mod pressure;
+pub(super) mod problems;
 mod pulls;
 mod reach;
 mod requests;
-mod runtimes;
 mod services;
 mod sources;
 mod symptoms;
@@ -38,12 +38,9 @@ use std::time::{Duration, Instant};
 
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared, join_all};
-use netproxy::problems::{self, NetworkProblem};
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 
-use super::advice::ServerSelector;
-use super::catalog::FindingName;
 use super::finding::HealthFinding;
 use budget::UnreadObjects;
 use memory::VersionMemory;
@@ -279,17 +276,6 @@ impl FinishedCheck {
     fn stands_in(&self) -> bool {
         self.is_expensive && self.took > WAIT_MAX / 2 && self.ended.elapsed() < SLOW_REUSE_MAX
     }
-}
-
-/// The finding of this server about the address of `--vip`. It may have no node that could report it.
-pub(super) fn of_virtual_address(server: &ServerSelector) -> Option<HealthFinding> {
-    let (_, detail) = problems::lasting()
-        .into_iter()
-        .find(|(trouble, _)| *trouble == NetworkProblem::VirtualAddress)?;
-
-    let what = format!("the address of --vip does not work for {server}: {detail}");
-    let fix = format!("start every server with the same --vip; {}", server.log());
-    Some(server.finding(FindingName::VirtualAddressNotHeld, what, fix))
 }
 
 fn merged(

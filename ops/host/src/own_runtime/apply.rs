@@ -11,7 +11,7 @@ use std::path::Path;
 
 use command::failure::{Failure, FailureCode, FailureContext};
 use command::shell;
-use kontiki_cluster::node_report::RuntimeTrouble;
+use node_problems::NodeProblem;
 use nodeagent::selinux;
 use toml::Table;
 
@@ -28,7 +28,7 @@ const OUTDATED: &str = "/var/lib/kontiki-containerd/outdated";
 const ACCEPTED: &str = "/var/lib/kontiki-containerd/drop-ins.toml";
 
 /// What an administrator has to resolve, with the details.
-pub(super) type Unresolved = Option<(RuntimeTrouble, String)>;
+pub(super) type Unresolved = Option<(NodeProblem, String)>;
 
 /// The programs and the settings of the host, without the drop-ins.
 struct RuntimeSetup<'a> {
@@ -51,14 +51,14 @@ pub(super) fn apply(has_own_network: bool) -> Result<Unresolved, Failure> {
     if let Some(running) = RuntimeDaemon::at(Path::new(SOCKET)) {
         let version = match &version {
             Ok(version) => version,
-            Err(error) => return Ok(Some((RuntimeTrouble::BrokenPackage, error.to_string()))),
+            Err(error) => return Ok(Some((NodeProblem::BrokenPackage, error.to_string()))),
         };
 
         if has_containers()
             && let Some(later) = running.version_after(version)
         {
             let detail = format!("{later} runs, and {version} is installed");
-            return Ok(Some((RuntimeTrouble::Downgraded, detail)));
+            return Ok(Some((NodeProblem::Downgraded, detail)));
         }
     }
 
@@ -81,7 +81,7 @@ impl RuntimeSetup<'_> {
             Err(error) => (accepted.clone(), Some(error)),
         };
 
-        let unresolved = error.map(|error| (RuntimeTrouble::DropIn, error.to_string()));
+        let unresolved = error.map(|error| (NodeProblem::DropIn, error.to_string()));
 
         if settings == accepted {
             return Ok(self.activate(&accepted)?.or(unresolved));
@@ -108,7 +108,7 @@ impl RuntimeSetup<'_> {
 
         review::record_no_start(&fingerprint, &message).step("cannot record the refusal of the drop-ins")?;
         Ok(Some((
-            RuntimeTrouble::DropIn,
+            NodeProblem::DropIn,
             DropInError::NoStart { message }.to_string(),
         )))
     }
@@ -131,7 +131,7 @@ impl RuntimeSetup<'_> {
                 && let Err(error) = review::dump(self.program, &text)
             {
                 let detail = format!("it refuses the configuration: {error}");
-                return Ok(Some((RuntimeTrouble::BrokenPackage, detail)));
+                return Ok(Some((NodeProblem::BrokenPackage, detail)));
             }
 
             std::fs::write(OUTDATED, "")

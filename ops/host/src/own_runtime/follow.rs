@@ -7,7 +7,7 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use kontiki_cluster::node_report::{RuntimeTrouble, set_runtime_trouble};
+use node_problems::{NodeProblem, NodeProblems};
 use nodeagent::runtime::report::{PLUGINS, SHARED_PLUGIN_DIR};
 
 use super::apply::{Unresolved, apply};
@@ -24,9 +24,9 @@ const RETRY_EVERY: Duration = Duration::from_secs(20);
 const RESTART_GRACE: Duration = Duration::from_secs(15);
 
 /// Applies the state of the host once, and later changes in a thread.
-pub(super) fn own(has_own_network: bool) {
+pub(super) fn own(problems: NodeProblems, has_own_network: bool) {
     let mut applied = fingerprint();
-    let mut last = LastAttempt::make(has_own_network, None);
+    let mut last = LastAttempt::make(&problems, has_own_network, None);
 
     std::thread::spawn(move || {
         let mut seen = applied;
@@ -38,14 +38,14 @@ pub(super) fn own(has_own_network: bool) {
 
             if seen == earlier && is_due && is_installed() {
                 applied = seen;
-                last = LastAttempt::make(has_own_network, last.unresolved);
+                last = LastAttempt::make(&problems, has_own_network, last.unresolved);
             }
         }
     });
 }
 
 /// Reports a runtime whose program was replaced. Its restart is left to the administrator who runs it.
-pub(super) fn foreign(socket: PathBuf) {
+pub(super) fn foreign(problems: NodeProblems, socket: PathBuf) {
     std::thread::spawn(move || {
         let mut current_at = Instant::now();
 
@@ -56,10 +56,10 @@ pub(super) fn foreign(socket: PathBuf) {
             match replaced {
                 None => {
                     current_at = Instant::now();
-                    set_runtime_trouble(None);
+                    problems.set(NodeProblem::RuntimeReplaced, None);
                 }
                 Some(program) if current_at.elapsed() >= RESTART_GRACE => {
-                    set_runtime_trouble(Some((RuntimeTrouble::Replaced, program)));
+                    problems.set(NodeProblem::RuntimeReplaced, Some(program));
                 }
                 Some(_) => {}
             }
@@ -73,21 +73,24 @@ struct LastAttempt {
 }
 
 impl LastAttempt {
-    /// `known` has been logged.
-    fn make(has_own_network: bool, known: Unresolved) -> Self {
+    /// `known` has been logged and reported.
+    fn make(problems: &NodeProblems, has_own_network: bool, known: Unresolved) -> Self {
         let unresolved = apply(has_own_network)
-            .unwrap_or_else(|failure| Some((RuntimeTrouble::BrokenPackage, failure.summary())));
+            .unwrap_or_else(|failure| Some((NodeProblem::BrokenPackage, failure.summary())));
 
-        if unresolved != known
-            && let Some((_, error)) = &unresolved
-        {
-            tracing::warn!(
-                error,
-                "the service {SERVICE} does not follow its programs or its settings"
-            );
+        if unresolved != known {
+            if let Some((problem, _)) = known {
+                problems.set(problem, None);
+            }
+
+            if let Some((problem, error)) = &unresolved {
+                tracing::warn!(
+                    error,
+                    "the service {SERVICE} does not follow its programs or its settings"
+                );
+                problems.set(*problem, Some(error.clone()));
+            }
         }
-
-        set_runtime_trouble(unresolved.clone());
 
         Self {
             retry_at: unresolved.is_some().then(|| Instant::now() + RETRY_EVERY),

@@ -353,6 +353,7 @@ impl Cluster {
             node_ports: OpenRanges::new([IpRange::around(LOOPBACK, 8)]),
             logs_requests: false,
             metrics: netproxy::ProxyMetrics::default(),
+            problems: Default::default(),
         };
 
         tokio::spawn(ingress::control(client.clone(), CancellationToken::new()));

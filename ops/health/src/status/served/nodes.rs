@@ -4,22 +4,17 @@
 mod addresses;
 
 use jiff::{SignedDuration, Timestamp};
-use netproxy::problems::NetworkProblem;
 use netproxy::views::{UntypedObject, text};
 
-use super::outcome::{
-    CheckOutput, FindingObject, GRACE, UnhealthyObject, incomplete, listing, named, quoted, word,
-};
-use super::pressure;
+use super::outcome::{CheckOutput, FindingObject, GRACE, UnhealthyObject, incomplete, listing, quoted};
 use super::sources::{
     CheckError, CheckSources, LeaseRenewal, condition, has_lasted, is_ready, is_simulated, said,
 };
+use super::{pressure, problems};
 use crate::status::catalog::FindingName;
 use crate::status::finding::HealthFinding;
-use crate::status::host_problems;
 use kontiki_cluster::clock;
-use kontiki_cluster::node_report::{ANNOTATION, CertificateDates, DiskPurpose, DiskState, NodeReport};
-use values::command_line;
+use kontiki_cluster::node_report::{CertificateDates, NodeReport};
 
 /// The time of the server has whole seconds, and a renewal may wait for some seconds before the server reads its clock.
 const SKEW_MAX: SignedDuration = SignedDuration::from_secs(8);
@@ -104,7 +99,7 @@ fn judge(nodes: &[UntypedObject], now: Timestamp) -> CheckOutput {
 
 /// `None` also for a report that another version of the agent has left.
 fn report_of(node: &UntypedObject) -> Option<serde_json::Result<NodeReport>> {
-    let report = serde_json::from_str::<NodeReport>(node.metadata.annotations.get(ANNOTATION)?);
+    let report = NodeReport::read(&node.metadata.annotations).transpose()?;
     let running = text(&node.status["nodeInfo"]["kubeletVersion"]);
     let is_stale = !running.is_empty() && report.as_ref().is_ok_and(|report| report.version != running);
     (!is_stale).then_some(report)
@@ -143,111 +138,16 @@ fn of_lease(node: &UntypedObject, renewal: LeaseRenewal, now: Timestamp) -> Opti
 }
 
 fn of_report(about: FindingObject<'_>, report: &NodeReport, now: Timestamp) -> Vec<HealthFinding> {
-    let mut found = of_disks(about, report);
+    let of_certificate = report
+        .certificate
+        .and_then(|dates| of_certificate(about, dates, now));
 
-    found.extend(
-        report
-            .certificate
-            .and_then(|lifetime| of_certificate(about, lifetime, now)),
-    );
-
-    found.extend(
-        report
-            .troubles()
-            .filter_map(|(trouble, detail)| of_trouble(about, trouble, &quoted(detail))),
-    );
-
-    found.extend(report.host.iter().filter_map(|(problem, detail)| {
-        let state = format!("{}: {}", problem.state(), quoted(detail));
-        Some(about.finding(host_problems::finding_name(*problem)?, state, problem.fix()))
-    }));
-
-    if let Some(socket) = &report.dead_runtime {
-        let fix = if socket.starts_with("/run/kontiki-containerd/") {
-            "on its host: sudo systemctl restart kontiki-containerd"
-        } else {
-            "on its host, start the container runtime that has this socket"
-        };
-
-        let state = format!("cannot connect to its container runtime at {}", quoted(socket));
-        found.push(about.finding(FindingName::NodeRuntimeDown, state, fix));
-    }
-
-    found.extend(super::runtimes::findings(about, report));
-
-    if let Some(components) = named(report.panics.iter().cloned()) {
-        let state = format!("has aborted work after a panic in {}", quoted(&components));
-
-        found.push(about.finding(
-            FindingName::NodePanicked,
-            state,
-            "report it with the log of its host: journalctl -u kontiki",
-        ));
-    }
-
-    let unmeasured = report
-        .disks
-        .values()
-        .any(|state| *state == DiskState::Unknown)
-        .then_some("measure its disks");
-
-    if let Some(task) = unmeasured.or(report
-        .has_unreadable_certificates
-        .then_some("read its certificates"))
-    {
-        let what = format!("node {} cannot {task}", about.metadata.name);
-        found.push(incomplete(about.subject(), what, "on its host: kontiki check"));
-    }
-
-    found
-}
-
-fn of_disks(about: FindingObject<'_>, report: &NodeReport) -> Vec<HealthFinding> {
-    let disks = |state: DiskState| {
-        let uses = report
-            .disks
-            .iter()
-            .filter(|(_, own)| **own == state)
-            .map(|(disk, _)| match disk {
-                DiskPurpose::Pods => "pods".to_owned(),
-                DiskPurpose::Images => "images".to_owned(),
-                DiskPurpose::Volumes => "volumes".to_owned(),
-            });
-
-        named(uses)
-    };
-
-    let command = command_line!(
-        "kubectl get pods -A --field-selector spec.nodeName={}",
-        word(&about.metadata.name)
-    );
-    let fix = format!("delete files on its host or enlarge the disk; these pods use it: {command}");
-
-    let states = [
-        (FindingName::NodeDiskFull, DiskState::Full, "is nearly full"),
-        (
-            FindingName::NodeDiskFull,
-            DiskState::WithoutInodes,
-            "has few inodes left",
-        ),
-        (
-            FindingName::NodeDiskFillingUp,
-            DiskState::FillingUp,
-            "is filling up, and will be full within a day",
-        ),
-    ];
-
-    let found = states.into_iter().filter_map(|(name, state, text)| {
-        let what = format!(
-            "the disk of node {} for {} {text}",
-            about.metadata.name,
-            disks(state)?
-        );
-
-        Some(HealthFinding::new(name, about.subject(), what, &fix))
-    });
-
-    found.collect()
+    report
+        .problems
+        .iter()
+        .filter_map(|(problem, detail)| problems::of_node(about, *problem, detail))
+        .chain(of_certificate)
+        .collect()
 }
 
 fn of_certificate(
@@ -268,72 +168,10 @@ fn of_certificate(
     })
 }
 
-fn of_trouble(about: FindingObject<'_>, trouble: NetworkProblem, detail: &str) -> Option<HealthFinding> {
-    const CHECK: &str = "on its host: kontiki check";
-    const NAMESERVERS: &str =
-        "check the ConfigMaps kube-dns and coredns-custom, and /etc/resolv.conf on its host";
-
-    let (name, state, fix) = match trouble {
-        NetworkProblem::ServiceRules => (
-            FindingName::NodeRulesRefused,
-            "cannot apply the rules of Services",
-            CHECK,
-        ),
-        NetworkProblem::PolicyRules => (
-            FindingName::NodeRulesRefused,
-            "cannot apply the rules of NetworkPolicies",
-            CHECK,
-        ),
-        NetworkProblem::RejectedService => (
-            FindingName::NodeRulesRefused,
-            "keeps the earlier rules of a Service, because its kernel rejects the new ones",
-            "change or delete the Service; the log of the host has the reason: journalctl -u kontiki",
-        ),
-        NetworkProblem::EgressPolicyGap => (
-            FindingName::NodeEgressPolicyGap,
-            "applies no egress policy to Services whose backend is its own host, such as the cluster DNS",
-            "start its host with --proxy-mode nftables, then delete its pod of calico-node",
-        ),
-        NetworkProblem::NameserversLost => (
-            FindingName::NodeNameserversLost,
-            "no longer gets replies from its nameservers",
-            NAMESERVERS,
-        ),
-        NetworkProblem::NameserversSilent => (
-            FindingName::NodeNameserversSilent,
-            "gets no replies from its nameservers",
-            NAMESERVERS,
-        ),
-        NetworkProblem::NameserversMissing => (
-            FindingName::NodeNameserversMissing,
-            "resolves no names outside the cluster, because this file has no nameserver",
-            "if pods need such names, give its host a nameserver, or set upstreamNameservers in the ConfigMap kube-dns",
-        ),
-        NetworkProblem::NameserverLoop => (
-            FindingName::NodeNameserverLoop,
-            "gets its DNS queries back from a nameserver",
-            "let that nameserver forward only the cluster's domain to the cluster DNS, or name another one in the ConfigMap kube-dns",
-        ),
-        NetworkProblem::IngressPort => (
-            FindingName::NodeIngressPortTaken,
-            "cannot listen on a port of the ingress proxy",
-            "end the program that has the port; on its host: ss -ltnp",
-        ),
-        NetworkProblem::Announcement => (
-            FindingName::NodeAddressNotAnnounced,
-            "cannot hold the addresses of load balancers",
-            CHECK,
-        ),
-        // Its server reports it.
-        NetworkProblem::VirtualAddress => return None,
-    };
-
-    Some(about.finding(name, format!("{state}: {detail}"), fix))
-}
-
 #[cfg(test)]
 mod tests {
     use json_tree::{Value, json};
+    use kontiki_cluster::node_report::ANNOTATION;
 
     use super::*;
 
@@ -380,22 +218,16 @@ mod tests {
             ("{}", ""),
             (r#"{"later":1,"troubles":{"Later":"x"}}"#, ""),
             (
-                r#"{"disks":{"pods":"full","volumes":"fillingUp"}}"#,
-                "NodeDiskFull NodeDiskFillingUp",
-            ),
-            (r#"{"disks":{"images":"later"}}"#, "CheckIncomplete"),
-            (
-                r#"{"troubles":{"ServiceRules":"; evil","NameserversLost":"evil"}}"#,
-                "NodeNameserversLost NodeRulesRefused",
+                r#"{"troubles":{"DiskFull":"evil","DiskFillingUp":"evil","DiskUnmeasured":"evil"}}"#,
+                "NodeDiskFull NodeDiskFillingUp CheckIncomplete",
             ),
             (
-                r#"{"deadRuntime":"/evil","panics":["evil"],"subject":"node/other"}"#,
-                "NodeRuntimeDown NodePanicked",
+                r#"{"troubles":{"ServiceRules":"; evil","NameserversLost":"evil","VirtualAddress":"evil"}}"#,
+                "NodeRulesRefused NodeNameserversLost",
             ),
-            (r#"{"hasUnreadableCertificates":true}"#, "CheckIncomplete"),
             (
-                r#"{"host":{"changed":"evil","addressLost":"evil","later":"evil"}}"#,
-                "HostChanged HostAddressLost",
+                r#"{"troubles":{"RuntimeDown":"/evil","DropIn":"evil","Panicked":"evil"},"subject":"node/other"}"#,
+                "NodeRuntimeDown NodeRuntimeSettingsRefused NodePanicked",
             ),
             ("evil", "CheckIncomplete"),
             (&certificate("1970-01-03T00", "1970-01-04T00"), ""),
@@ -420,41 +252,45 @@ mod tests {
         }
     }
 
+    /// Upgrade from 0.5.0: the reports are as its nodes write them.
     #[test]
-    fn a_report_of_another_version_counts_as_missing() {
-        for (running, expected) in [("v2", "NodeDiskFull"), ("v1", "NodeNotReporting")] {
-            let report = r#"{"version":"v2","disks":{"pods":"full"}}"#;
-            let mut node = node(99, json!([{"type": "Ready", "status": "True"}]), Some(report));
-            node.status["nodeInfo"] = json!({"kubeletVersion": running});
-            assert_eq!(names(node), expected);
+    fn the_problems_of_a_node_of_the_previous_release_are_shown() {
+        let ready = |report| node(99, json!([{"type": "Ready", "status": "True"}]), Some(report));
+
+        for (report, expected) in [
+            (
+                r#"{"disks":{"pods":"full","images":"unknown","volumes":"fillingUp"}}"#,
+                "NodeDiskFull NodeDiskFillingUp CheckIncomplete",
+            ),
+            (
+                r#"{"troubles":{"IngressPort":"80"},"host":{"changed":"evil","addressLost":"evil"}}"#,
+                "NodeIngressPortTaken HostChanged HostAddressLost",
+            ),
+            (
+                r#"{"deadRuntime":"/evil","runtime":{"NoSandbox":"; evil","Replaced":"evil"}}"#,
+                "NodeRuntimeDown NodeStartsNoPods NodeRuntimeOutdated",
+            ),
+            (
+                r#"{"panics":["evil"],"hasUnreadableCertificates":true}"#,
+                "NodePanicked CheckIncomplete",
+            ),
+        ] {
+            assert_eq!(names(ready(report)), expected, "{report}");
         }
+
+        let mut node = ready("{}");
+        let annotations = &mut node.metadata.annotations;
+        annotations.insert("kontiki.local/missing-volume-disk".to_owned(), "evil".to_owned());
+        assert_eq!(names(node), "VolumeDiskMissing");
     }
 
     #[test]
-    fn only_the_runtime_that_kontiki_has_installed_is_restarted_by_name() {
-        for (socket, is_own) in [
-            ("/run/kontiki-containerd/containerd.sock", true),
-            ("/run/crio/crio.sock", false),
-        ] {
-            let report = NodeReport {
-                dead_runtime: Some(socket.to_owned()),
-                ..NodeReport::default()
-            };
-
-            let found = of_report(
-                FindingObject::new("node", &UntypedObject::default().metadata),
-                &report,
-                NOW,
-            );
-
-            assert!(found[0].what.ends_with(socket), "{found:?}");
-            assert_eq!(found[0].fix.contains("systemctl"), is_own, "{found:?}");
-
-            assert_eq!(
-                found[0].fix.ends_with("restart kontiki-containerd"),
-                is_own,
-                "{found:?}"
-            );
+    fn a_report_of_another_version_counts_as_missing() {
+        for (running, expected) in [("v2", "NodeDiskFull"), ("v1", "NodeNotReporting")] {
+            let report = r#"{"version":"v2","troubles":{"DiskFull":"pods"}}"#;
+            let mut node = node(99, json!([{"type": "Ready", "status": "True"}]), Some(report));
+            node.status["nodeInfo"] = json!({"kubeletVersion": running});
+            assert_eq!(names(node), expected);
         }
     }
 

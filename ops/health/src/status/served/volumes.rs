@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use api_objects::datasets::{self, Dataset, FULL, LOCK, MISSING_DISK, OPERATION, OVERSIZED, STRAY};
+use api_objects::datasets::{self, Dataset, FULL, LOCK, OPERATION, OVERSIZED, STRAY};
 use api_objects::directories::{self, HOSTNAME, USED, annotation};
 use api_objects::node_affinity::{NodeIdentity, NodeSelector};
 use api_objects::tree::{at, str_at};
@@ -166,7 +166,6 @@ impl<'a> VolumeFacts<'a> {
         found.extend(self.of_sizes(&own));
         found.extend(self.stray_copies());
         found.extend(self.skipped_by_velero());
-        found.extend(self.nodes.iter().filter_map(missing_disk));
         found.extend(own.iter().filter_map(|volume| self.stuck(volume, now)));
         found
     }
@@ -587,25 +586,6 @@ impl<'a> VolumeFacts<'a> {
 
 fn is_host_path(volume: &Value) -> bool {
     directories::is_own(volume) && at(volume, "spec.hostPath").is_some()
-}
-
-fn missing_disk(node: &UntypedObject) -> Option<HealthFinding> {
-    // The advice of a node is not passed on, because an operator would run it as root.
-    let reason = node.metadata.annotations.get(MISSING_DISK)?.split(';').next()?;
-    let name = &node.metadata.name;
-    let what = format!("node {name} serves no built-in volume: {}", quoted(reason));
-    let root = directories::ROOT;
-    let consent = command::disk_identity::CONSENT;
-
-    let start_anew = command_line!("mkdir -p {} && touch {}", root, format!("{root}/{consent}"));
-    let fix = format!("mount its disk; to start anew with what is there now, on that host: {start_anew}");
-
-    Some(HealthFinding::new(
-        FindingName::VolumeDiskMissing,
-        format!("node/{name}"),
-        what,
-        fix,
-    ))
 }
 
 /// What to do with the volumes of a lost node. `operator` returns the owner of a claim if that has volumes on other nodes too. It

@@ -302,11 +302,6 @@ fn what_a_node_reports_is_named_by_its_claim() {
             &["Degraded", "shop/data (its files have taken nearly all inodes)"],
         ),
         (
-            MISSING_DISK,
-            "nothing is mounted at /d; run this".to_owned(),
-            &["volume: nothing is mounted at /d", ".kontiki-new"],
-        ),
-        (
             STRAY,
             "pvc-v_first".to_owned(),
             &["Healthy", "pvc-v_first (on n)"],
