@@ -57,7 +57,7 @@ impl DnsFallback<'_> {
             pods: self.pods,
         };
 
-        // The rules are in the table of Services, so that an older version removes them after a rollback.
+        // The rules are in the table of Services, so they are lost whenever the proxy replaces that.
         self.nodes.table_replaced.notified().await;
 
         let mut selection = PeerSelection::assumed(&self.nodes.read(), &scope);

@@ -82,7 +82,7 @@ impl DnsSockets {
     }
 
     /// Like [`Self::bind`], and queries over UDP wait during a restart. systemd does not get the other socket: the host check
-    /// of an older version would find its port in use, and refuse a rollback.
+    /// would find its port in use.
     pub(crate) fn bind_held(address: SocketAddr) -> io::Result<Self> {
         Self::bind_with(address, held_sockets::udp)
     }

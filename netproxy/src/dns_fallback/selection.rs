@@ -63,7 +63,7 @@ impl PeerScope<'_> {
             .find(|address| pods.contains(*address))
     }
 
-    /// Older versions answer only at the address of their node. Packets for it are not encrypted.
+    /// The address of a node also works with another CNI plugin, but packets for it are not encrypted.
     fn candidate(&self, table: &NodeTable, name: &str) -> Option<PeerCandidate> {
         let node = table.get(name)?;
 

@@ -24,9 +24,6 @@ pub(super) fn write(path: &str, text: &str) -> io::Result<bool> {
 }
 
 fn replace(path: &str, text: &str) -> io::Result<()> {
-    // An earlier version may have left its temporary file.
-    let _ = fs::remove_file(format!("{path}.next"));
-
     let path = Path::new(path);
     fs::create_dir_all(durable::directory_of(path))?;
 

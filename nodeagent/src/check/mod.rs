@@ -76,9 +76,9 @@ impl CheckPodState {
         match (status["reason"].as_str(), state["waiting"]["reason"].as_str()) {
             (Some("OutOfpods"), _) => Self::Unchecked("it runs its highest number of pods".to_owned()),
             (Some(_), _) if status["phase"] == "Failed" => Self::Broken(explained(status)),
-            (_, Some("ErrImageNeverPull")) => Self::Unchecked(
-                "its agent is of an earlier version, or may not use images without a registry".to_owned(),
-            ),
+            (_, Some("ErrImageNeverPull")) => {
+                Self::Unchecked("its agent may not use images without a registry".to_owned())
+            }
             _ if state["terminated"].is_object() => {
                 match failures(&text(&state["terminated"]["message"]), steps) {
                     Some(failures) => Self::Ended(failures),

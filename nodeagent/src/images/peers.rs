@@ -143,7 +143,7 @@ impl ImagePeers {
             .await
         {
             Ok(lookup) => lookup,
-            // The server is of an earlier version, or distributes no images.
+            // The server distributes no images.
             Err(PeerError::Refused {
                 status: StatusCode::BAD_REQUEST | StatusCode::FORBIDDEN | StatusCode::NOT_FOUND,
                 ..
