@@ -1,6 +1,6 @@
 //! Prepares, lists, prunes and verifies a repository.
 //!
-//! The server holds the lock of the repository for a task. Restores and servers of earlier versions take none, so a prune writes
+//! The server holds the lock of the repository for a task. Restores and servers of 0.5.0 take none, so a prune writes
 //! new packs and index files before it removes old ones, and deletes a pack only if an earlier
 //! prune has marked it and no snapshot has come to use it since.
 

@@ -163,7 +163,7 @@ impl StoredOperation {
         !self.object["data"][CANCEL].is_null()
     }
 
-    /// The last sign of life of its command. Only a backup has one, unless its command is of an earlier version.
+    /// The last sign of life of its command. Only a backup has one.
     pub(super) fn followed(&self) -> Option<&str> {
         self.object["data"][FOLLOWED].as_str()
     }

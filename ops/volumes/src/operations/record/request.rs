@@ -1,7 +1,7 @@
 //! What is asked of an operation. Each kind has only its own fields, so a move with a moment or a clone with a lost node does not
 //! compile.
 //!
-//! In JSON these fields stand beside those of the record, because servers and commands of earlier versions read them there.
+//! In JSON these fields stand beside those of the record, as in the stored records of every release.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -83,7 +83,7 @@ pub struct RecoverParams {
 pub struct BackupParams {
     /// The directory or URL.
     pub destination: PathBuf,
-    /// The time of the backup of the objects that it belongs to. Earlier versions give none.
+    /// The time of the backup of the objects that it belongs to. The records of earlier versions have none.
     #[serde(rename = "at", skip_serializing_if = "Option::is_none")]
     pub of_objects: Option<Timestamp>,
 }

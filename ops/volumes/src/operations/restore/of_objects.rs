@@ -1,7 +1,7 @@
 //! Decides the writes of the records of a restore. All functions are pure.
 //!
 //! The record of the objects has no claims. It is running from the start and names no server, so no dispatcher executes it. If
-//! the server of the restore stops its signs of life, the leader ends it as it ends any silent attempt, also in an earlier version.
+//! the server of the restore stops its signs of life, the leader ends it as it ends any silent attempt.
 //! While a journal has the objects, that shows the progress instead, and its last part ends this record.
 //!
 //! If deleted claims come back, the revision that undoes the restore is known only after the transaction. The records of the
