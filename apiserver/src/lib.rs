@@ -49,12 +49,12 @@ pub use filters::audit::{
     read_audit_policy,
 };
 pub use filters::authentication::{
-    AuthenticatorConfigError, ExternalAuthenticators, OidcRegistration, RequestHeaderConfig, TokenWebhook,
+    AuthenticatorConfigError, ExternalAuthenticators, JOIN_TOKEN_USER, JoinTokenCheck, OidcRegistration,
+    RequestHeaderConfig, TokenWebhook,
 };
 pub use filters::authorization::AuthorizationWebhooks;
 pub use filters::traces::TraceCollector;
 pub use handlers::connect::node_stream::{NodeStream, NodeStreamError};
-pub use handlers::history::disclosure::disclose_changes;
 pub use handlers::history::reach::{NamespaceLineage, lineage};
 pub use kinds::coordination::until_renewal;
 pub use process_metrics::memory::host_bytes as host_memory_bytes;
@@ -65,6 +65,10 @@ pub use resources::status::failure as failure_status;
 pub use schema::selectors::names as label_names;
 pub use server::chain::UNDELETE_MAX;
 pub use server::{ApiServeError, ApiServer, ObjectCensus, PublishedEndpoints, proxy};
+pub use state::administration::{
+    AdminOperation, AdminRequest, AdminResponse, ClusterAdministration, FailureStatus, JoinRequest,
+    JoinResponse,
+};
 pub use state::config::{
     AdvertisedAddresses, ApiServerConfig, ComponentMetrics, EmbeddingProgram, RestorePointQuery, ServingTls,
 };
@@ -72,4 +76,3 @@ pub use state::context::Fence;
 pub use state::images::{ImageEndpoints, ImageRequest};
 pub use state::local::LoopbackClient;
 pub use state::options::{AdmissionPlugins, FlagNotice, PluginError, ServerOptions, StandaloneOptions};
-pub use state::own_pages::{AuthorizedRequest, OWN_PAGES, OwnPageBody, OwnPageResponse, OwnPages};

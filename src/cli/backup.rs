@@ -22,7 +22,6 @@ use kontiki_backup::folder;
 use kontiki_backup::history;
 use kontiki_backup::keys::BackupKeyring;
 use kontiki_backup::moment::RestoreTarget;
-use kontiki_backup::request::{BackupReport, BackupRequest};
 use kontiki_backup::schedule::{BackupSchedule, CONFIG_MAP, EVERY_MIN};
 use kontiki_cluster::keys::file::KeyFile;
 
@@ -192,7 +191,7 @@ impl BackupCommandArgs {
                 connection,
                 off: false,
             } => run(async {
-                let report: BackupReport = connection.members()?.backups(&BackupRequest::Report).await?;
+                let report = connection.members()?.backup_report().await?;
 
                 let wanted = ScheduleChange {
                     directory: dir,
@@ -306,7 +305,7 @@ async fn schedule(connection: &ConnectionFlags, schedule: &BackupSchedule) -> Co
         .step("cannot store the schedule")?;
 
     for polls in 0..POLLS_MAX {
-        let report: BackupReport = members.backups(&BackupRequest::Report).await?;
+        let report = members.backup_report().await?;
 
         match report.failure {
             Some(failure) if polls >= POLLS_BEFORE_FAILURE => {

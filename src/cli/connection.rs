@@ -15,7 +15,7 @@ use command::process::run;
 use kontiki_cluster::administration::read_key;
 use kontiki_cluster::config::own_url;
 use kontiki_cluster::kubeconfig::{COMMAND, KubeconfigClient, KubeconfigOverrides};
-use kontiki_cluster::peers::MembersClient;
+use kontiki_cluster::peers::AdminClient;
 use kontiki_cluster::server_url::server_of;
 use kontiki_cluster::tokens::TokenAdmin;
 use kontiki_host::data_disk::DataDisk;
@@ -196,24 +196,25 @@ impl ConnectionFlags {
 
     /// The requests about servers, backups and keys. With the files of a server they show the join token, which works also when
     /// the administrator has lost the access to the API.
-    pub(super) fn members(&self) -> Result<MembersClient, Failure> {
+    pub(super) fn members(&self) -> Result<AdminClient, Failure> {
         let location = self.location()?;
 
         if let ClusterLocation::Host { url, data_dir } = location {
             let own = data_dir.join(JOIN_TOKEN);
-            return MembersClient::at(url, self.token_file.as_deref().unwrap_or(&own));
+            return AdminClient::with_token_file(url, self.token_file.as_deref().unwrap_or(&own));
         }
 
         let remote = location.connect()?;
 
         // Only root can read the token of a local cluster.
         if let ClusterLocation::Local(local) = location
-            && let Ok(client) = MembersClient::at(remote.server(), &local.server_dir().join(JOIN_TOKEN))
+            && let Ok(client) =
+                AdminClient::with_token_file(remote.server(), &local.server_dir().join(JOIN_TOKEN))
         {
             return Ok(client);
         }
 
-        Ok(MembersClient::through(remote))
+        Ok(AdminClient::with_kubeconfig(remote))
     }
 
     /// The tokens with which hosts join.

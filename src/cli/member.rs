@@ -8,7 +8,7 @@ use command::failure::{Failure, FailureCode, FailureContext};
 use command::output::answer;
 use command::process::run;
 use kontiki_cluster::peers::members::ReplicationFault;
-use kontiki_cluster::peers::{ListedMember, MemberList, MemberRole, MembersClient};
+use kontiki_cluster::peers::{AdminClient, ListedMember, MemberList, MemberRole};
 use values::command_line;
 
 pub(super) use super::connection::ConnectionFlags;
@@ -149,7 +149,7 @@ fn known(membership: &MemberList, name: &str) -> Result<ListedMember, Failure> {
     })
 }
 
-async fn list(members: &MembersClient, output: OutputFormat) -> Result<(), Failure> {
+async fn list(members: &AdminClient, output: OutputFormat) -> Result<(), Failure> {
     let membership = members.list().await?;
 
     match output {
@@ -160,7 +160,7 @@ async fn list(members: &MembersClient, output: OutputFormat) -> Result<(), Failu
     }
 }
 
-async fn remove(members: &MembersClient, leaving: &ListedMember) -> Result<(), Failure> {
+async fn remove(members: &AdminClient, leaving: &ListedMember) -> Result<(), Failure> {
     let before = members.with_quorum(FailureCode::Conflict).await?;
     members.remove(leaving).await?;
 

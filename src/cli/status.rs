@@ -57,10 +57,8 @@ impl StatusArgs {
 
         let mut json = run(async {
             // The join token works also when the administrator has lost the access to the API.
-            if self.connection.is_on_server()?
-                && let Some(status) = self.connection.members()?.status().await?
-            {
-                return Ok(status);
+            if self.connection.is_on_server()? {
+                return self.connection.members()?.status().await;
             }
 
             self.connection.api()?.status().await

@@ -146,15 +146,12 @@ impl PreparedServer {
             peers.serve(&store, &peering)?;
             peers.admitted(&store).await?;
 
-            let (pages, accepted) = peers.pages(
-                &material.authority,
-                backups.clone(),
-                ask_keys,
-                ask_restore,
-                reporter.page(),
-            )?;
+            let (endpoints, accepted) =
+                peers.endpoints(&material.authority, backups.clone(), ask_keys, ask_restore)?;
+            let join_token = accepted.clone();
 
-            api_config.own_pages = Some(pages);
+            api_config.administration = Some(endpoints);
+            api_config.join_token = Some(Arc::new(move |shown| join_token.is(shown)));
             api_config.restore_points = Some(ask_points);
             server_token = Some(accepted);
             advertising.authority_pem = Some(material.authority.certificate_pem());

@@ -23,7 +23,7 @@ use crate::filters::parties::party;
 use crate::filters::sessions::WebSession;
 use crate::filters::traces::RequestTrace;
 use crate::handlers::connect;
-use crate::handlers::endpoints;
+use crate::handlers::endpoints::{self, administration};
 use crate::handlers::registry;
 use crate::handlers::transaction::InTransaction;
 use crate::polling::{before, in_box};
@@ -36,7 +36,6 @@ use crate::resources::status::{ApiError, ApiResult};
 use crate::resources::storage::empties::SentEmpty;
 use crate::state::ApiServerState;
 use crate::state::context::{self, AuditAnnotations, Fence, RequestContext, Requester, ResponseWarnings};
-use crate::state::own_pages::{OWN_PAGES, OwnPageBody};
 use crate::state::record::{RequestRecord, token_use};
 use access::UserInfo;
 use access::authn::RequestCredentials;
@@ -78,8 +77,8 @@ static AUDIT_ID: HeaderName = HeaderName::from_static("audit-id");
 /// Length limit of audit IDs from clients.
 const AUDIT_ID_MAX: usize = 64;
 
-/// The response of a page outside the chain, with the user that the page has found and its annotations for the audit log.
-type OwnPage = BoxFuture<'static, (ApiResponse, Option<UserInfo>, Vec<(String, String)>)>;
+/// The response of an endpoint that checks the credential itself, with the user that it has found.
+type UnchainedResponse = BoxFuture<'static, (ApiResponse, Option<UserInfo>)>;
 
 /// The request chain as a function pointer for the shared state. The future is boxed, as it is moved several
 /// times.
@@ -99,10 +98,22 @@ pub(super) fn from_network(
     request: Request<Body>,
 ) -> impl Future<Output = ApiResponse> + Send + use<> {
     let is_read = request.method() == Method::GET;
-    let answering: BoxFuture<'static, _> = in_box(|| answer(server, origin, Some(link), request));
+
+    let runs_to_completion = query::decode_path(request.uri().path())
+        .is_some_and(|path| administration::runs_to_completion(request.method(), &path));
+
+    let mut answering: BoxFuture<'static, _> = in_box(|| answer(server, origin, Some(link), request));
 
     if is_read {
         return Either::Left(answering.map(|Ok(reply)| reply));
+    }
+
+    // A restore goes on when its client is lost, so the request must live to write its audit event.
+    if runs_to_completion {
+        let detached = tasks::spawn(answering);
+        answering = detached
+            .map(|ended| ended.unwrap_or_else(|_| Ok(panic_response())))
+            .boxed();
     }
 
     Either::Right(bodies::watched(answering).map(|answered| match answered {
@@ -168,8 +179,8 @@ async fn serve_and_record(server: &Arc<ApiServerState>, incoming: &mut IncomingR
     let uri = incoming.parts.uri.clone();
     let path = uri.path();
 
-    if let Some(page) = own_page(server, incoming) {
-        return Box::pin(answer_own(page, incoming, record)).await;
+    if let Some(response) = unchained(server, incoming) {
+        return Box::pin(answer_unchained(response, incoming, record)).await;
     }
 
     if path.starts_with("/ui") {
@@ -237,18 +248,14 @@ fn panic_response() -> ApiResponse {
     reply::failure(&context::panicked(), reply::NO_ACCEPT_HEADER)
 }
 
-/// A page of the program around this server, or the path of tunnels, with the user that it has found. It is looked for before
-/// the axum router of the other pages, because no step of the chain applies to it; the comparison of the prefix is all that
-/// it costs other requests.
-fn own_page(server: &Arc<ApiServerState>, incoming: &mut IncomingRequest) -> Option<OwnPage> {
+/// Answers a host that joins, a tunnel, or a question of another server. Their credentials are not those of users, so no step of
+/// the chain applies to them. The comparison of the prefix is all that this costs other requests.
+fn unchained(server: &Arc<ApiServerState>, incoming: &mut IncomingRequest) -> Option<UnchainedResponse> {
     let IncomingRequest {
-        origin,
-        link,
-        parts,
-        body,
+        origin, link, parts, ..
     } = incoming;
 
-    if !parts.uri.path().starts_with(OWN_PAGES) {
+    if !parts.uri.path().starts_with(endpoints::PREFIX) {
         return None;
     }
 
@@ -256,32 +263,25 @@ fn own_page(server: &Arc<ApiServerState>, incoming: &mut IncomingRequest) -> Opt
         parts.extensions.insert(link.clone());
     }
 
-    let page = connect::tunnel::page(server, parts, origin)
+    let response = connect::tunnel::page(server, parts, origin)
         .or_else(|| connect::scheduling::page(server, parts))
         .or_else(|| connect::restore_points::page(server, parts))
-        .map(|page| page.map(|(reply, user)| (reply, user, Vec::new())).boxed())
-        .or_else(|| {
-            let find_page = server.config.own_pages.as_ref()?;
-            let page = find_page(parts, origin.peer, OwnPageBody(body))?;
-            let response = page.map(|mut answer| (answer.take_reply(), answer.user, answer.annotations));
-
-            Some(response.boxed())
-        });
+        .or_else(|| administration::join(server, parts, origin));
 
     parts.extensions.remove::<ConnectionInfo>();
-    page
+    response
 }
 
-/// Answers with a page outside the chain, and records the request in the audit log.
-async fn answer_own(
-    page: OwnPage,
+/// Waits for such a response, and records the request in the audit log.
+async fn answer_unchained(
+    response: UnchainedResponse,
     incoming: &mut IncomingRequest,
     mut record: Box<RequestRecord>,
 ) -> ApiResponse {
     let IncomingRequest { origin, parts, .. } = incoming;
-    let answer = panics::contained("request", parts.uri.path(), page).await;
+    let answer = panics::contained("request", parts.uri.path(), response).await;
     let panicked = answer.is_none();
-    let (reply, user, annotations) = answer.unwrap_or_else(|| (panic_response(), None, Vec::new()));
+    let (reply, user) = answer.unwrap_or_else(|| (panic_response(), None));
 
     let info = Arc::new(info::parse(
         parts.method.as_str(),
@@ -297,7 +297,6 @@ async fn answer_own(
         origin.peer,
     );
 
-    record.set_annotations(annotations);
     record.finish(reply, None, panicked).await
 }
 
@@ -342,7 +341,7 @@ async fn authenticate_and_serve(
     let catalog = crate::handlers::custom::current(server, &info).await;
     let kind = catalog.find(&info.group, &info.version, &info.resource).cloned();
     record.is_about(&info, kind.as_ref(), &query);
-    let limit = time_limit(&info, &query)?;
+    let limit = time_limit(&parts.method, &info, &query)?;
 
     warn_of_spaces(&parts.headers, warnings);
     let span = trace.as_ref().map(|trace| trace.span("authenticate"));
@@ -506,14 +505,6 @@ async fn authorize_and_serve(
 
     authorize(context, record).await?;
 
-    // A backup or a restore has no time limit.
-    if let Some(operation) = endpoints::operation(context, parts, body) {
-        let mut answer = operation.await?;
-        let reply = answer.take_reply();
-        record.set_annotations(answer.annotations);
-        return Ok(reply);
-    }
-
     if context.staging.is_some() {
         context
             .annotations
@@ -604,9 +595,10 @@ fn may_answer(server: &ApiServerState, info: &RequestInfo, query: &QueryParams) 
 }
 
 /// Whether the request waits for seats. Streams to nodes take none, because they last as long as their user works; a watch
-/// holds them only until its first state is sent. The parts of a transaction use its seat.
+/// holds them only until its first state is sent. The parts of a transaction use its seat. The join token takes none,
+/// so that `kontiki status` answers on an overloaded server.
 fn takes_seats(context: &RequestContext) -> bool {
-    if context.staging.is_some() {
+    if context.staging.is_some() || context.sender.proof == AuthenticationMethod::JoinToken {
         return false;
     }
 
@@ -675,6 +667,16 @@ async fn impersonate(context: &mut RequestContext, wanted: &UserInfo) -> ApiResu
 async fn authorize(context: &RequestContext, record: &mut RequestRecord) -> ApiResult<()> {
     let _span = context.span("authorize");
     endpoints::web::check_read_only(context)?;
+
+    if context.sender.proof == AuthenticationMethod::JoinToken {
+        let decision = administration::authorize_join_token(context);
+        let outcome = decision
+            .demand(&context.user, &attributes(context))
+            .map_err(escaped);
+        record.set_authorization(decision);
+        return outcome;
+    }
+
     let is_open = endpoints::checks_for_itself(context);
 
     // A privileged user has every permission, so no role is read.
@@ -743,9 +745,9 @@ fn may_be_old(info: &RequestInfo, query: &QueryParams) -> bool {
     is_read && query.text("resourceVersion") == "0"
 }
 
-/// Time limit of this request; `None` for streams.
-fn time_limit(info: &RequestInfo, query: &QueryParams) -> ApiResult<Option<Duration>> {
-    if info.is_long_running() {
+/// Time limit of this request; `None` for streams, backups, restores and rotations.
+fn time_limit(method: &Method, info: &RequestInfo, query: &QueryParams) -> ApiResult<Option<Duration>> {
+    if info.is_long_running() || administration::runs_to_completion(method, &info.path) {
         return Ok(None);
     }
 

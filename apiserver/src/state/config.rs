@@ -2,11 +2,11 @@
 
 use crate::config_files::AdmissionManifests;
 use crate::filters::audit::Auditor;
-use crate::filters::authentication::{ExternalAuthenticators, RequestHeaderConfig};
+use crate::filters::authentication::{ExternalAuthenticators, JoinTokenCheck, RequestHeaderConfig};
 use crate::filters::authorization::AuthorizationWebhooks;
 use crate::remote::{KubeletCredentials, WebhookCredentials};
+use crate::state::administration::ClusterAdministration;
 use crate::state::options::ServerOptions;
-use crate::state::own_pages::OwnPages;
 use access::Tree;
 use access::authn::AnonymousAuthConfig;
 use access::pki::RenewableCertificate;
@@ -64,6 +64,8 @@ pub struct ApiServerConfig {
     pub anonymous: AnonymousAuthConfig,
     /// Authenticators for tokens that this cluster did not issue.
     pub remotes: ExternalAuthenticators,
+    /// Recognizes the join token of the cluster, if other servers can join it.
+    pub join_token: Option<JoinTokenCheck>,
     /// The proxies in front of this server that name the user of a request.
     pub request_header: Option<Arc<RequestHeaderConfig>>,
     /// Whether the server names users to aggregated API servers. The key for that is not derived from the `Env`, so a
@@ -87,8 +89,8 @@ pub struct ApiServerConfig {
     pub has_real_nodes: bool,
     /// Writes the metrics of the other components in this process.
     pub component_metrics: Option<ComponentMetrics>,
-    /// Serves the pages under [`crate::OWN_PAGES`].
-    pub own_pages: Option<OwnPages>,
+    /// Executes the requests about members, upgrades, backups and keys. `None` answers them with 404.
+    pub administration: Option<Arc<dyn ClusterAdministration>>,
     /// Reports about the cluster that this server is a member of.
     pub host: Option<Arc<dyn EmbeddingProgram>>,
     /// Asks the scheduler of this process about a pod.
@@ -152,6 +154,7 @@ impl ApiServerConfig {
             audit: None,
             anonymous: AnonymousAuthConfig::default(),
             remotes: ExternalAuthenticators::default(),
+            join_token: None,
             request_header: None,
             is_front_proxy: true,
             authorizers: access::AuthorizationMode::DEFAULT.to_vec(),
@@ -163,7 +166,7 @@ impl ApiServerConfig {
             resource_metrics: false,
             has_real_nodes: false,
             component_metrics: None,
-            own_pages: None,
+            administration: None,
             host: None,
             scheduling: None,
             restore_points: None,

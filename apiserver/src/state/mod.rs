@@ -7,18 +7,18 @@
 //! - [`options`] are the parts of the configuration that only a server for tests changes.
 //! - [`saved`] holds the states to which a server for tests can return.
 //! - [`images`] is the interface to the code that distributes images.
-//! - [`own_pages`] is the interface to the pages of the embedding program.
+//! - [`administration`] is the interface to the code that administers the cluster.
 //! - [`local`] is a client that sends requests to the server in memory.
 //!
 //! Modules whose types are part of [`ApiServerState`] do not import it. They get the values that they need as arguments.
 
+pub(crate) mod administration;
 pub(crate) mod config;
 pub(crate) mod context;
 pub(crate) mod images;
 mod journals;
 pub(crate) mod local;
 pub(crate) mod options;
-pub(crate) mod own_pages;
 pub(crate) mod record;
 pub(crate) mod reviewers;
 pub(crate) mod saved;
@@ -173,6 +173,7 @@ impl ApiServerState {
                 remotes,
                 config.request_header.clone(),
                 config.server_options.accepts_bootstrap_tokens,
+                config.join_token.clone(),
             ),
             agents: AgentConnectors::new(config.kubelet.as_ref()),
             slices: EndpointSliceIndex::new(store.clone()),

@@ -2,14 +2,15 @@
 //! the audit log says about them.
 
 mod accepting;
+mod administration;
 mod tokens;
 
+use self::administration::{FakeAdministration, join_token};
 use super::{MAPS, TRANSACTIONS, assert_says, limited, map};
 use access::pki::{CertificateAuthority, IssuedCertificate, RenewableCertificate, trusting};
 use access::tokens::ServiceAccountSigner;
 use access::{UserInfo, groups, users};
-use apiserver::{ApiServer, ApiServerConfig, AuditLimits, Auditor, OwnPageResponse, ServingTls};
-use futures::FutureExt as _;
+use apiserver::{ApiServer, ApiServerConfig, AuditLimits, Auditor, ServingTls};
 use http::{Request, Response};
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
@@ -26,6 +27,7 @@ const EVERYTHING: &str = "{apiVersion: audit.k8s.io/v1, kind: Policy, omitStages
 
 struct Server {
     api: ApiServer,
+    administration: Arc<FakeAdministration>,
     authority: CertificateAuthority,
     port: u16,
     folder: tempfile::TempDir,
@@ -62,20 +64,9 @@ impl Server {
                 .expect("an audit log"),
         );
 
-        config.own_pages = Some(Arc::new(|parts, _, _| match parts.uri.path() {
-            "/kontiki/keys" => Some(
-                async {
-                    OwnPageResponse {
-                        status: 200,
-                        text: "\"t0p\"".into(),
-                        ..OwnPageResponse::default()
-                    }
-                }
-                .boxed(),
-            ),
-            "/kontiki/fault" => Some(async { panic!("on purpose") }.boxed()),
-            _ => None,
-        }));
+        let administration = Arc::new(FakeAdministration::default());
+        config.administration = Some(administration.clone());
+        config.join_token = Some(Arc::new(|token| token == join_token("ab")));
 
         config.signer.wait().await.expect("a key");
 
@@ -94,6 +85,7 @@ impl Server {
 
         Self {
             api,
+            administration,
             authority,
             port,
             folder,
@@ -361,7 +353,10 @@ async fn the_audit_log_has_no_code_and_no_token() {
         .await
         .unwrap();
 
-    assert_eq!(admin.send("POST /kontiki/keys", &[], "").await.unwrap().1, "t0p");
+    assert_eq!(
+        admin.send("POST /kontiki/v1/keys", &[], "").await.unwrap().1,
+        "t0p"
+    );
 
     let log = server.audit_log().await;
 
@@ -377,7 +372,7 @@ async fn the_audit_log_has_no_code_and_no_token() {
 
     for part in [
         "/kontiki/v1/sign-in",
-        "/kontiki/keys",
+        "/kontiki/v1/keys",
         "system:serviceaccount:default:robot",
     ] {
         assert!(log.contains(part), "{part}");
@@ -530,7 +525,14 @@ async fn a_user_who_does_not_read_responses_gets_no_more_large_ones() {
 async fn a_panic_is_answered_and_counted() {
     let server = Server::start().await;
     let mut admin = server.client("admin").await;
-    assert_eq!(admin.send("GET /kontiki/fault", &[], "").await.unwrap().0, 500);
+    assert_eq!(
+        admin
+            .send("GET /kontiki/v1/feature-level", &[], "")
+            .await
+            .unwrap()
+            .0,
+        500
+    );
     let (_, page) = admin.send("GET /metrics", &[], "").await.unwrap();
 
     assert!(

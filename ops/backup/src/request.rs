@@ -8,7 +8,7 @@ use access::seal::Keyring;
 use command::failure::{Failure, FailureCode};
 use jiff::Timestamp;
 use json_tree::{Value, json};
-use raft_store::{Transaction, View};
+use raft_store::View;
 use serde::{Deserialize, Serialize};
 
 use crate::folder::{self, Backup, LoadedState};
@@ -16,9 +16,8 @@ use crate::format::BackupEncryption;
 use crate::history::{self, RunningServer};
 use crate::keys::BackupKeyring;
 use crate::moment::RestoreTarget;
-use crate::restore::{ObjectRestore, ServerRestoreRequest, current};
+use crate::restore::current;
 use crate::schedule::{BackupRunner, BackupSchedule, BackupVerification, LastScheduledRun, SavedImages};
-use crate::selection::RestoreSelection;
 pub use crate::selection::open;
 use crate::{default_directory, destination, images, writer};
 
@@ -32,18 +31,6 @@ pub enum BackupRequest {
     Create(PathBuf),
     /// Adds the pushed images to the manual backup with this name, and answers with [`SavedImages`].
     Images(PathBuf, String),
-    /// The form of [`ServerRestoreRequest`] that earlier versions know. It restores only the objects, and answers with a
-    /// [`crate::restore::RestoreReport`].
-    Restore {
-        /// The directory of the backups; by default that of [`BackupReport::directory`].
-        from: Option<PathBuf>,
-        /// Selects the earlier state from which the objects are taken.
-        at: RestoreTarget,
-        /// The namespace or object that is restored.
-        selection: RestoreSelection,
-        /// Whether the effects are only reported.
-        dry_run: bool,
-    },
 }
 
 /// The backups of the asked server.
@@ -168,7 +155,7 @@ impl BackupReport {
 
 impl BackupRequest {
     /// Carries the request out in the server with this data directory. It blocks, so it needs a thread of its own.
-    /// `read_keyring` returns the encryption keys of the server, which only a restore needs.
+    /// `read_keyring` returns the encryption keys of the server, which only the images need.
     pub fn answer(
         self,
         backups: &BackupRunner,
@@ -206,29 +193,6 @@ impl BackupRequest {
             Self::Images(dir, name) => {
                 backups.known.check(&dir)?;
                 Ok(json!(save_images(backups, dir, name, &read_keyring()?)?))
-            }
-            Self::Restore {
-                from,
-                at,
-                selection,
-                dry_run,
-            } => {
-                let request = ServerRestoreRequest {
-                    id: String::new(),
-                    namespace: selection.namespace,
-                    object: selection.object,
-                    at,
-                    from,
-                    volumes: selection.with_data,
-                    into: None,
-                    dry_run,
-                    keys: None,
-                };
-
-                let restore = ObjectRestore::find(backups, data, &request, read_keyring()?, &|_| {})?;
-
-                // The command of an earlier version requests the operations on the volumes itself.
-                Ok(json!(restore.write(&mut |_| Ok(Transaction::default()))?))
             }
         }
     }

@@ -4,19 +4,22 @@
 //! the shared authorities and keys (over TLS, never through the log), starts with an empty store and asks the members
 //! to admit it. After a restart it continues as the same member.
 
+mod client;
 pub mod contacts;
+mod endpoints;
 pub(crate) mod enrolment;
 mod events;
 pub(crate) mod join;
+mod join_gate;
 pub mod links;
 pub mod members;
 mod moving;
-mod pages;
-mod requests;
+mod previous_release;
 mod restore;
 mod retransmits;
-mod token_client;
+mod token_connection;
 mod upgrade;
+mod wire;
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -24,7 +27,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use access::pki::{CertificateAuthority, JoinToken, PeerCertificates};
-use apiserver::OwnPages;
+use apiserver::ClusterAdministration;
 use command::failure::{Failure, FailureCode, FailureContext};
 use command::private_file::write_private;
 use controller_runtime::panics::{restarting, retrying};
@@ -40,13 +43,15 @@ use tokio_util::sync::CancellationToken;
 use crate::joining::servers::is_removed_witness;
 use crate::server_token::{self, AcceptedToken};
 
+pub use client::AdminClient;
 use contacts::PeerContacts;
+use endpoints::AdminEndpoints;
 pub use enrolment::WitnessEnrolment;
 pub use join::JoinClient;
+use join_gate::JoinGate;
 use links::PeerLinks;
-pub use members::{ListedMember, MemberList, MemberRole, MembersClient};
-pub use pages::StatusPage;
-pub use restore::RestoreCallError;
+pub use members::{ListedMember, MemberList, MemberRole};
+use restore::RestoreEndpoint;
 use values::command_line;
 
 /// The file that contains this server's number.
@@ -227,7 +232,7 @@ impl ClusterPeers {
         let logging = retrying("peer-events", move || events::log(logged.clone()));
         tasks::spawn(stop.clone().run_until_cancelled_owned(logging));
 
-        // Only the pages and the status of a server use the contacts.
+        // Only the endpoints and the status of a server use the contacts.
         if !self.is_witness() {
             let contacts = self.contacts.clone();
             let store = store.clone();
@@ -485,33 +490,32 @@ impl ClusterPeers {
         }
     }
 
-    /// The pages for joining servers and for the administrator, and the token that they accept.
+    /// The endpoints for the administrator and for hosts that join, and the join token.
     ///
     /// # Errors
     /// The join token cannot be read or written.
-    pub fn pages(
+    pub fn endpoints(
         &self,
         authority: &CertificateAuthority,
         backups: BackupRunner,
         keys: tokio::sync::mpsc::Sender<crate::keys::rotation::PendingKeyRequest>,
         restores: tokio::sync::mpsc::Sender<kontiki_backup::restore::PendingRestore>,
-        status: StatusPage,
-    ) -> Result<(OwnPages, AcceptedToken), Failure> {
+    ) -> Result<(Arc<dyn ClusterAdministration>, AcceptedToken), Failure> {
         let token = JoinToken::load_or_create(&self.dir.join(server_token::FILE), authority)
             .step("cannot prepare the join token")?;
 
         let token = AcceptedToken::new(token);
 
-        let pages = pages::pages(
-            token.clone(),
-            self.dir.clone(),
+        let endpoints = AdminEndpoints {
+            dir: self.dir.clone(),
+            join_gate: JoinGate::new(token.clone(), self.dir.clone(), backups.store.clone()),
+            restores: RestoreEndpoint::new(self.dir.clone(), restores),
+            contacts: self.contacts.clone(),
             backups,
             keys,
-            restores,
-            (self.contacts.clone(), status),
-        );
+        };
 
-        Ok((pages, token))
+        Ok((Arc::new(endpoints), token))
     }
 }
 

@@ -8,10 +8,11 @@ use std::path::Path;
 use std::sync::{Arc, OnceLock, RwLock};
 
 use access::pki::{AgentToken, JoinToken};
-use command::failure::Failure;
+use command::failure::{Failure, FailureCode};
 use command::private_file::write_private;
 use controller_runtime::{DeleteOptions, ResourceType, TypedWatcher, WatchSource, WatcherEvent};
 use k8s::k8s_openapi::api::core::v1::Secret;
+use serde::{Deserialize, Serialize};
 
 use crate::invitation::{InvitationIssuer, InvitationUse};
 use crate::joining;
@@ -41,6 +42,39 @@ pub struct AcceptedToken {
     client: Arc<OnceLock<controller_runtime::Client>>,
 }
 
+/// A new token for worker nodes that is not stored yet.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct TokenDraft {
+    pub(crate) token: String,
+    /// The id of the token in the file agent-token, which belongs to the join token.
+    pub(crate) permanent_id: String,
+}
+
+impl TokenDraft {
+    pub(crate) fn of(join: &JoinToken) -> Self {
+        let permanent = AgentToken::of(join);
+        let (id, _) = permanent.bootstrap_token().split_once('.').unwrap_or_default();
+
+        Self {
+            token: AgentToken::generate(join).to_string(),
+            permanent_id: id.to_owned(),
+        }
+    }
+
+    /// For the join token in the data directory of a server.
+    pub(crate) fn read(dir: &Path) -> Result<Self, Failure> {
+        let text = std::fs::read_to_string(dir.join(FILE)).unwrap_or_default();
+        let unreadable = || {
+            Failure::new(
+                FailureCode::Unavailable,
+                "the server cannot read its file join-token",
+            )
+        };
+        Ok(Self::of(&JoinToken::parse(&text).ok_or_else(unreadable)?))
+    }
+}
+
 impl AcceptedToken {
     pub(crate) fn new(token: JoinToken) -> Self {
         Self {
@@ -50,7 +84,7 @@ impl AcceptedToken {
     }
 
     /// Compares a received token in constant time.
-    pub(crate) fn is(&self, shown: &str) -> bool {
+    pub fn is(&self, shown: &str) -> bool {
         self.current().is(shown)
     }
 

@@ -24,8 +24,9 @@ use crate::joining::counted::{self, LEASE_PREFIX, LEASES, TokenUses};
 use crate::joining::{self, SECRET_PREFIX, TokenLimits};
 use crate::keys::join_token;
 use crate::kubeconfig::KubeconfigClient;
-use crate::peers::MembersClient;
+use crate::peers::AdminClient;
 use crate::server_token;
+use crate::server_token::TokenDraft;
 
 const NAMESPACE: &str = "kube-system";
 /// How long a server may take to accept a new join token.
@@ -53,7 +54,7 @@ enum TokenOrigin {
     /// The token of the servers, which contains the one in the file agent-token, and the data directory of a server.
     Files(JoinToken, PathBuf),
     /// A server, which makes tokens for worker nodes only; and why the files cannot be read.
-    Server(MembersClient, Failure),
+    Server(AdminClient, Failure),
 }
 
 /// A token in the output of `token list`.
@@ -101,7 +102,7 @@ impl TokenAdmin {
     pub fn through(client: controller_runtime::Client, remote: KubeconfigClient, lack: Failure) -> Self {
         Self {
             client,
-            source: TokenOrigin::Server(MembersClient::through(remote), lack),
+            source: TokenOrigin::Server(AdminClient::with_kubeconfig(remote), lack),
         }
     }
 
@@ -114,16 +115,16 @@ impl TokenAdmin {
 
     /// A new token for worker nodes that is not stored yet, and the id of the one in the file agent-token.
     async fn draft(&self) -> Result<(AgentToken, String), Failure> {
-        let (token, own_id) = match &self.source {
-            TokenOrigin::Files(join, _) => MembersClient::draft_of(join),
-            TokenOrigin::Server(members, _) => members.draft_token().await?,
+        let TokenDraft { token, permanent_id } = match &self.source {
+            TokenOrigin::Files(join, _) => TokenDraft::of(join),
+            TokenOrigin::Server(client, _) => client.draft_token().await?,
         };
 
         Ok((
             AgentToken::parse(&token)
                 .ok_or("it is not a token")
                 .step("cannot read the answer of the server")?,
-            own_id,
+            permanent_id,
         ))
     }
 
@@ -416,7 +417,7 @@ impl TokenAdmin {
     pub async fn is_of_servers(&self, token: &str) -> Result<bool, Failure> {
         match (&self.source, JoinToken::parse(token)) {
             (TokenOrigin::Files(join, _), _) => Ok(join.is(token)),
-            (_, Some(token)) => Ok(MembersClient::draft_of(&token).1 == self.draft().await?.1),
+            (_, Some(token)) => Ok(TokenDraft::of(&token).permanent_id == self.draft().await?.1),
             (_, None) => Ok(false),
         }
     }

@@ -20,7 +20,7 @@ use command::process::run;
 use command::progress::ProgressReporter;
 use command::shell;
 use kontiki_cluster::config::files::HostSettings;
-use kontiki_cluster::peers::MembersClient;
+use kontiki_cluster::peers::AdminClient;
 use kontiki_cluster::{witness, worker};
 use values::command_line;
 
@@ -261,7 +261,7 @@ pub fn start(role: ServiceRole, progress: &ProgressReporter) -> Result<String, F
             let kubeconfig = PathBuf::from(value("kubeconfig", "/etc/kontiki/kubeconfig"));
 
             wait("the server does not answer", || {
-                let members = MembersClient::at(&url, &token)?;
+                let members = AdminClient::with_token_file(&url, &token)?;
                 run(async { members.list().await })?;
 
                 // Written last.

@@ -9,7 +9,7 @@ use clap::{Args, ValueEnum};
 use command::failure::{Failure, FailureCode, FailureContext};
 use command::progress::ProgressReporter;
 use command::shell::run;
-use kontiki_cluster::peers::MembersClient;
+use kontiki_cluster::peers::AdminClient;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
@@ -351,7 +351,7 @@ fn leave(host: &HostLayout) -> Result<(), Failure> {
         settings.selected_port.unwrap_or(settings.api_port)
     );
 
-    let members = MembersClient::at(&url, &cluster.server().dir().join("server/join-token"))?;
+    let members = AdminClient::with_token_file(&url, &cluster.server().dir().join("server/join-token"))?;
 
     command::process::run(async {
         let membership = members.list().await?;

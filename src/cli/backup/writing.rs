@@ -13,7 +13,6 @@ use jiff::SignedDuration;
 use json_tree::{Value, json};
 use kontiki_backup::folder::Backup;
 use kontiki_backup::keys::{self, EXPORTED_ENTRY};
-use kontiki_backup::request::{BackupReport, BackupRequest};
 use kontiki_backup::schedule::SavedImages;
 use kontiki_volumes::backups::{BackupCoverage, RepositoryPassword, VolumeBackupDestination, is_shared};
 
@@ -57,7 +56,7 @@ pub(super) fn create(
         let coverage = inclusion.prepare(connection).await;
 
         let backup: Backup = members
-            .backups(&BackupRequest::Create(dir.to_owned()))
+            .create_backup(dir)
             .await
             .map_err(|failure| with_fix_for_credentials(dir, failure))?;
 
@@ -77,11 +76,7 @@ pub(super) fn create(
 
         let of_images = match inclusion.no_volumes {
             true => Ok(SavedImages::default()),
-            false => {
-                members
-                    .backups(&BackupRequest::Images(dir.to_owned(), name.clone()))
-                    .await
-            }
+            false => members.save_images(dir, name).await,
         };
 
         let of_images = describe_images(of_images, &mut json, &mut lines);
@@ -265,7 +260,7 @@ pub(super) async fn describe_schedule(
         }.to_owned()));
     }
 
-    let report: BackupReport = connection.members()?.backups(&BackupRequest::Report).await?;
+    let report = connection.members()?.backup_report().await?;
 
     if report.is_remote && report.lacks_export {
         lines.push(

@@ -9,7 +9,6 @@ use command::output::answer;
 use command::process::run;
 use command::progress::ProgressReporter;
 use kontiki_backup::folder::Backup;
-use kontiki_backup::request::BackupRequest;
 use kontiki_host::files::UPGRADE_DIR;
 use kontiki_host::role::ServiceRole;
 use kontiki_host::upgrade::login::HostLock;
@@ -169,11 +168,7 @@ impl UpgradeApplyArgs {
 
         let running = progress.step("writing a backup");
 
-        let backup: Backup = run(self
-            .fleet
-            .connection
-            .members()?
-            .backups(&BackupRequest::Create(self.backup.clone())))?;
+        let backup: Backup = run(self.fleet.connection.members()?.create_backup(&self.backup))?;
 
         running.done(&format!(
             "backup {} written to {}",

@@ -8,7 +8,7 @@ use apiserver::VersionSupport;
 use command::failure::{Failure, FailureCode};
 use ingress::IngressPredecessor;
 use json_tree::{Value, json};
-use kontiki_backup::request::{BackupReport, BackupRequest};
+use kontiki_backup::request::BackupReport;
 use kontiki_cluster::skew::can_follow;
 use kontiki_host::finding::HostFinding;
 use kontiki_host::upgrade::changes::EarlierCluster;
@@ -49,7 +49,7 @@ pub(super) async fn run(
     }
 
     // Without a report, the plan asks for a backup.
-    let backups: BackupReport = members.backups(&BackupRequest::Report).await.unwrap_or_default();
+    let backups: BackupReport = members.backup_report().await.unwrap_or_default();
     facts.backup = backups.last;
     facts.is_archived = backups.archives_to.is_some();
     let store = api.get("/kontiki/v1/store", &[]).await.unwrap_or_default();

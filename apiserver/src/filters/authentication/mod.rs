@@ -26,6 +26,7 @@ use access::authn::{
     self, AnonymousAuthConfig, BearerCredential, RequestCredentials, TokenIdentity, Unauthorized,
     impersonation,
 };
+use access::pki::JoinToken;
 use access::rbac::RequestAttributes;
 use access::tokens::legacy::LegacyTokenSecret;
 use access::tokens::{ServiceAccountSigner, TokenVerifier, TokenVerifyError};
@@ -37,6 +38,12 @@ use remotes::TokenQuery;
 use std::net::IpAddr;
 use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
+
+/// The user of the join token. Its permissions belong to the token, and not to this name.
+pub const JOIN_TOKEN_USER: &str = "kontiki:join-token";
+
+/// Tells whether a token is the present join token of the cluster.
+pub type JoinTokenCheck = Arc<dyn Fn(&str) -> bool + Send + Sync>;
 
 /// What the transport knows about the sender before a header is read.
 #[derive(Clone)]
@@ -114,6 +121,8 @@ pub(crate) enum AuthenticationMethod {
     /// The result of [`authn::bearer`], wherever the request has it.
     #[default]
     Bearer,
+    /// The join token of the cluster, as a bearer token.
+    JoinToken,
 }
 
 impl AuthenticatedUser {
@@ -136,6 +145,7 @@ pub(crate) struct RequestAuthenticator {
     impersonation: impersonation::Impersonation,
     remotes: ExternalAuthenticators,
     request_header: Option<Arc<RequestHeaderConfig>>,
+    join_token: Option<JoinTokenCheck>,
 }
 
 /// Verifies the tokens of this cluster.
@@ -170,6 +180,7 @@ impl RequestAuthenticator {
         remotes: ExternalAuthenticators,
         request_header: Option<Arc<RequestHeaderConfig>>,
         accepts_bootstrap_tokens: bool,
+        join_token: Option<JoinTokenCheck>,
     ) -> Self {
         let own = ClusterTokens::new(
             &signer,
@@ -186,6 +197,7 @@ impl RequestAuthenticator {
             impersonation: impersonation::Impersonation::default(),
             remotes,
             request_header,
+            join_token,
         }
     }
 
@@ -290,6 +302,13 @@ impl RequestAuthenticator {
                     proof: AuthenticationMethod::Bearer,
                 };
             }
+            // No webhook is asked about such a token: it may be one with which a server can join.
+            (_, Ok(BearerCredential::Token(token))) if JoinToken::parse(&token).is_some() => {
+                return AuthenticatedUser::without_secret(
+                    self.join_token_user(&token),
+                    AuthenticationMethod::JoinToken,
+                );
+            }
             (Unauthorized::Token(_), Ok(BearerCredential::Token(token))) if !self.remotes.is_empty() => {
                 // Boxed, so that this rare case does not enlarge the future of every request.
                 Box::pin(self.remote_user(&token, origin.peer, headers, now)).await
@@ -340,6 +359,15 @@ impl RequestAuthenticator {
                 errors.insert(0, own_error.to_string());
                 Err(errors)
             }
+        }
+    }
+
+    fn join_token_user(&self, token: &str) -> ApiResult<Arc<UserInfo>> {
+        match &self.join_token {
+            Some(is_present) if is_present(token) => {
+                Ok(Arc::new(UserInfo::authenticated(JOIN_TOKEN_USER, &[])))
+            }
+            _ => Err(ApiError::Unauthorized),
         }
     }
 

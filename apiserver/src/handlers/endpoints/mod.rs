@@ -1,7 +1,7 @@
 //! Kontiki's additions to the API, below `/kontiki/v1/`. The command line and the web page read them, and
-//! docs/reference/endpoints.md describes them. Their requests pass through the whole chain, unlike those for the pages
-//! that accept the join token.
+//! docs/reference/endpoints.md describes them. Their requests pass through the whole chain, except those of hosts that join.
 
+pub(crate) mod administration;
 pub(crate) mod images;
 mod namespaces;
 mod search;
@@ -11,20 +11,18 @@ mod unreadable;
 mod usage;
 pub(crate) mod web;
 
+use crate::filters::authentication::AuthenticationMethod;
 use crate::handlers::history::disclosure;
 use crate::handlers::{connect, history, transaction};
 use crate::resources::encoding::negotiate::PLAIN;
 use crate::resources::encoding::reply::{self, ApiResponse};
 use crate::resources::status::{ApiError, ApiResult};
 use crate::state::context::RequestContext;
-use crate::state::own_pages::{AuthorizedRequest, OwnPageBody, OwnPageResponse};
 use axum::body::Body;
-use futures::future::BoxFuture;
-use http::request::Parts;
 use json_tree::json;
 use schema::Tree;
 
-const PREFIX: &str = "/kontiki/v1/";
+pub(crate) const PREFIX: &str = "/kontiki/v1/";
 
 /// The endpoints that check the permissions for each object.
 const OF_OBJECTS: [&str; 11] = [
@@ -55,30 +53,12 @@ pub(crate) fn checks_for_itself(context: &RequestContext) -> bool {
         && !context.user.in_group(access::groups::UNAUTHENTICATED)
 }
 
-/// A page of the program around this server, for a user who has the permission for its path. Backups and restores pass by
-/// RBAC and admission, so everything but a read also needs every permission for every resource.
-pub(crate) fn operation(
-    context: &RequestContext,
-    parts: &mut Parts,
-    body: &mut Option<Body>,
-) -> Option<BoxFuture<'static, ApiResult<OwnPageResponse>>> {
-    let pages = name(context).and(context.server.config.own_pages.as_ref())?;
-    parts.extensions.insert(AuthorizedRequest);
-    let page = pages(parts, context.sender.peer, OwnPageBody(body))?;
-
-    let allowed = if context.method == http::Method::GET {
-        Ok(())
-    } else {
-        context.check_administrator()
-    };
-
-    Some(Box::pin(async move {
-        allowed?;
-        Ok(page.await)
-    }))
-}
-
 pub(crate) async fn serve(context: &RequestContext, body: &mut Body) -> ApiResult<ApiResponse> {
+    if let Some(operation) = administration::operation(&context.method, &context.info.path) {
+        let answer = administration::serve(context, operation, body).await?;
+        return Ok(reply::tree(200, PLAIN, &answer));
+    }
+
     let answer = match (context.method.as_str(), name(context).unwrap_or_default()) {
         ("POST", "transactions") => transaction::serve(context, body).await?,
         ("POST", "undelete") => transaction::undelete(context).await?,
@@ -124,6 +104,10 @@ async fn status(context: &RequestContext) -> Tree {
     let own = access::UserInfo::authenticated(access::users::APISERVER, &[access::groups::MASTERS]);
     let mut status = host.status(server.client(own, "kontiki-status")).await;
 
-    disclosure::disclose_changes(&mut status, |change| disclosure::may_read(context, change));
+    // The join token gives access to all objects and keys.
+    let sees_all = context.sender.proof == AuthenticationMethod::JoinToken;
+    disclosure::disclose_changes(&mut status, |change| {
+        sees_all || disclosure::may_read(context, change)
+    });
     status
 }

@@ -222,7 +222,10 @@ pub(super) async fn sign_in(context: &RequestContext) -> ApiResult<Tree> {
     let token = match (context.sender.proof, authn::bearer(&context.headers)) {
         (AuthenticationMethod::Connection, _) => None,
         (AuthenticationMethod::Bearer, Ok(BearerCredential::Token(token))) => Some(token),
-        (AuthenticationMethod::Bearer | AuthenticationMethod::FrontProxy, _) => {
+        (
+            AuthenticationMethod::Bearer | AuthenticationMethod::FrontProxy | AuthenticationMethod::JoinToken,
+            _,
+        ) => {
             return Err(ApiError::BadRequest(
                 "a session needs a credential that this server can check again; sign in with a token or a client certificate, not through an authenticating proxy".into(),
             ));

@@ -13,7 +13,7 @@ use schema::Tree;
 
 /// Removes the changes that a reader may not read from a status. The command that repairs a remaining change becomes the `fix`
 /// of its finding.
-pub fn disclose_changes(status: &mut Tree, may_read: impl Fn(&Tree) -> bool) {
+pub(crate) fn disclose_changes(status: &mut Tree, may_read: impl Fn(&Tree) -> bool) {
     for finding in list_at_mut(status, "findings") {
         let Some(Tree::Array(mut changes)) = remove(finding, "changes") else {
             continue;

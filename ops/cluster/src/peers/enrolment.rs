@@ -1,4 +1,4 @@
-//! The first certificate of a witness: the page on which a server issues it, and the client of the witness.
+//! The first certificate of a witness: how a server issues it, and the client of the witness.
 //!
 //! The answer contains no key and no token. [`crate::witness`] has the later certificates.
 
@@ -15,17 +15,17 @@ use raft_store::{MemberId, Store};
 use serde::{Deserialize, Serialize};
 
 use super::join::{self, KnownMember};
-use super::token_client::TokenClient;
+use super::token_connection::TokenConnection;
 use crate::clock;
 
-pub(super) const PATH: &str = "/kontiki/v1/witness";
+const PATH: &str = "/kontiki/v1/witness";
 const NEW_TOKEN: &str = "create one on a server: kontiki token create --role witness";
 
 /// How long a server may take to answer. It may still be starting.
 const ANSWER_MAX: Duration = Duration::from_secs(60);
 
 /// The cluster that a witness joins.
-pub struct WitnessEnrolment(TokenClient);
+pub struct WitnessEnrolment(TokenConnection);
 
 /// What a server gives to a witness. Texts are in PEM format. Versions exchange it as JSON, so each field has a default.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -61,7 +61,7 @@ impl WitnessEnrolment {
     /// The URL is invalid, or the token is not one for witnesses.
     pub fn new(url: &str, token: &str) -> Result<Self, Failure> {
         Self::check_token(token)?;
-        TokenClient::new(url, token).map(Self)
+        TokenConnection::new(url, token).map(Self)
     }
 
     /// Refuses the tokens of other roles.
@@ -147,22 +147,18 @@ pub(super) fn claimant(query: &str) -> String {
 }
 
 /// The answer for the public key in the query. The caller sends it only for a valid token.
-pub(super) fn page(dir: &Path, store: &Store, query: &str) -> (u16, String) {
-    let Ok(authorities) = PeerAuthorities::read(dir) else {
-        return (503, "cannot read the peer CA\n".to_owned());
-    };
+pub(super) fn answer(dir: &Path, store: &Store, query: &str) -> Result<WitnessJoinResponse, Failure> {
+    let authorities = PeerAuthorities::read(dir)
+        .map_err(|error| Failure::new(FailureCode::Unavailable, "cannot read the peer CA").why(error))?;
 
     let key = URL_SAFE_NO_PAD.decode(query).unwrap_or_default();
 
-    match authorities.certify(join::new_id(), &String::from_utf8_lossy(&key)) {
-        Ok(grant) => {
-            let welcome = WitnessJoinResponse {
-                grant,
-                members: join::known_members(store),
-            };
+    let grant = authorities
+        .certify(join::new_id(), &String::from_utf8_lossy(&key))
+        .map_err(|_| Failure::new(FailureCode::Usage, "the query is not a public key"))?;
 
-            (200, serde_json::to_string(&welcome).expect("texts and numbers"))
-        }
-        Err(_) => (400, "the query is not a public key\n".to_owned()),
-    }
+    Ok(WitnessJoinResponse {
+        grant,
+        members: join::known_members(store),
+    })
 }

@@ -1,4 +1,4 @@
-//! Joining a cluster: the page with the keys that all servers share, and the client of a joining server.
+//! Joining a cluster: the answer with the keys that all servers share, and the client of a joining server.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -15,11 +15,11 @@ use raft_store::{Env, MemberId, Store};
 use serde::{Deserialize, Serialize};
 use values::command_line;
 
-use super::token_client::TokenClient;
+use super::token_connection::TokenConnection;
 use crate::clock;
 use crate::skew::{self, JoiningRole, VERSION};
 
-pub(super) const PATH: &str = "/kontiki/v1/join";
+const PATH: &str = "/kontiki/v1/join";
 /// The query of a member that needs only the other members.
 pub(super) const WITHOUT_KEYS: &str = "keys=false";
 /// The certificate that identifies the cluster to its servers.
@@ -45,7 +45,7 @@ const ANSWER_MAX: Duration = Duration::from_secs(60);
 
 /// The client with which a new server fetches the shared files and the members from a server of the cluster.
 pub struct JoinClient {
-    client: TokenClient,
+    client: TokenConnection,
 }
 
 /// The data that a joining server receives.
@@ -82,7 +82,7 @@ impl JoinClient {
     /// # Errors
     /// The URL or the token is invalid.
     pub fn new(url: &str, token: &str) -> Result<Self, Failure> {
-        let client = TokenClient::new(url, token)?;
+        let client = TokenConnection::new(url, token)?;
 
         if client.token().is_for_witness() {
             return Err(
@@ -220,7 +220,7 @@ impl JoinClient {
     }
 }
 
-async fn fetch(client: &TokenClient, query: &str) -> Result<JoinBundle, Failure> {
+async fn fetch(client: &TokenConnection, query: &str) -> Result<JoinBundle, Failure> {
     let path = if query.is_empty() {
         PATH.to_owned()
     } else {
@@ -231,19 +231,17 @@ async fn fetch(client: &TokenClient, query: &str) -> Result<JoinBundle, Failure>
     serde_json::from_slice(&body).step("cannot read the answer of the server")
 }
 
-/// Answers with the shared files, for a client that has presented the join token.
-pub(super) fn page(dir: &Path, store: &Store, query: &str) -> (u16, String) {
-    match bundle(dir, store) {
-        Ok(mut bundle) => {
-            bundle
-                .files
-                .retain(|name, _| query != WITHOUT_KEYS || name == PEER_AUTHORITY);
+/// The shared files and the members. The caller sends them only for a valid token.
+pub(super) fn answer(dir: &Path, store: &Store, query: &str) -> Result<json_tree::Value, Failure> {
+    // The key for service account tokens is created while the server starts.
+    let not_ready = |error| Failure::new(FailureCode::Unavailable, "not ready yet").why(error);
+    let mut bundle = bundle(dir, store).map_err(not_ready)?;
 
-            (200, serde_json::to_string(&bundle).expect("texts and numbers"))
-        }
-        // The key for service account tokens is created while the server starts.
-        Err(error) => (503, format!("not ready yet: {error}\n")),
+    if query == WITHOUT_KEYS {
+        bundle.files.retain(|name, _| name == PEER_AUTHORITY);
     }
+
+    Ok(json_tree::json!(bundle))
 }
 
 fn bundle(dir: &Path, store: &Store) -> std::io::Result<JoinBundle> {

@@ -1,37 +1,19 @@
-//! The list of a cluster's servers: the page on which a server shows it, and the client of the administrator.
+//! The members of a cluster as a server lists them, and the changes that an administrator can request.
 //!
 //! During an upgrade, the command and the server have different versions. So new fields are optional, and no field gets new values.
 
-mod client;
-
 use std::collections::BTreeMap;
-use std::path::Path;
 use std::time::Duration;
 
-use access::pki::{AgentToken, JoinToken};
-use access::text_file::{self, TextFileError};
 use apiserver::signing::SERVERS;
-use command::failure::{Failure, FailureCode, FailureContext, with_causes};
-use http::Method;
+use command::failure::{Failure, FailureCode};
 use json_tree::Value;
-use raft_store::{MemberLevel, NoAnswerError, ReplicationState, Store};
+use raft_store::{MemberId, MemberLevel, MembershipError, NoAnswerError, ReplicationState, Store};
 use serde::{Deserialize, Serialize};
 
-use super::contacts::{LastContact, PeerContacts};
-use super::token_client::TokenClient;
-use crate::kubeconfig::KubeconfigClient;
-use client::AdminClient;
+use super::contacts::LastContact;
 
-pub(super) const PATH: &str = "/kontiki/v1/members";
-pub(super) const STATUS_PATH: &str = "/kontiki/v1/status";
-pub(super) const TRANSFER_PATH: &str = "/kontiki/v1/transfer-leader";
-pub(super) const DRAFT_PATH: &str = "/kontiki/v1/token-draft";
-/// How long a server may take to answer. An election and a membership change fit into this.
-pub(super) const ANSWER_MAX: Duration = Duration::from_secs(30);
 const TRANSFER_MAX: Duration = Duration::from_secs(3);
-/// How long a command waits for servers that are just starting.
-const QUORUM_WAIT_MAX: Duration = Duration::from_secs(5);
-const POLL_PAUSE: Duration = Duration::from_millis(500);
 
 /// The role of a server in its cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -235,14 +217,6 @@ impl MemberList {
     }
 }
 
-/// Answers with the list of servers, after asking each of them.
-pub(super) async fn page(store: &Store, contacts: &PeerContacts) -> (u16, String) {
-    (
-        200,
-        serde_json::to_string(&membership(store, contacts.ask(store).await)).expect("texts and numbers"),
-    )
-}
-
 /// The members of the cluster, with what they have answered.
 pub fn membership(store: &Store, asked: Vec<LastContact>) -> MemberList {
     let leader = store.leader();
@@ -345,8 +319,18 @@ fn behind(last: u64, most: u64, leads: bool) -> u64 {
     if leads { 0 } else { most - last }
 }
 
-/// Transfers leadership to another server. The answer says whether this server was the leader.
-pub(super) async fn transfer(store: &Store) -> (u16, String) {
+pub(super) async fn remove(store: &Store, member: MemberId) -> Result<(), Failure> {
+    store.remove(member).await.map_err(|error| match error {
+        // The client repeats the request. The member may already be removed by then.
+        MembershipError::NotLeader { .. } | MembershipError::Unknown { .. } => {
+            Failure::new(FailureCode::Unavailable, error.to_string()).fix("see `kontiki status`")
+        }
+        _ => Failure::new(FailureCode::Conflict, error.to_string()),
+    })
+}
+
+/// Transfers leadership to another server. Returns whether this server was the leader.
+pub(super) async fn transfer(store: &Store) -> Result<bool, Failure> {
     let leads = store.term().is_some();
     let mut leadership = store.leadership();
 
@@ -358,186 +342,13 @@ pub(super) async fn transfer(store: &Store) -> (u16, String) {
     };
 
     if leads && !store.hand_over().await && !late.await {
-        return (
-            409,
-            "no other voting server took over; see `kontiki member list`\n".to_owned(),
-        );
+        return Err(Failure::new(
+            FailureCode::Conflict,
+            "no other voting server took over; see `kontiki member list`",
+        ));
     }
 
-    (200, leads.to_string())
-}
-
-/// The administrator's client for the servers of a cluster. It connects to one of them, with the join token or a kubeconfig.
-pub struct MembersClient(AdminClient);
-
-impl MembersClient {
-    /// Creates a client from the URL of a server and a file that contains the join token.
-    ///
-    /// # Errors
-    /// The URL is invalid, or the token cannot be read.
-    pub fn at(url: &str, token_file: &Path) -> Result<Self, Failure> {
-        let token = text_file::read(token_file).map_err(|error| {
-            let kind = match &error {
-                TextFileError::Unreadable { source, .. } => Some(source.kind()),
-                TextFileError::NotText { .. } => None,
-            };
-
-            let code = match kind {
-                Some(std::io::ErrorKind::PermissionDenied) => FailureCode::Permission,
-                Some(std::io::ErrorKind::NotFound) => FailureCode::NotFound,
-                _ => FailureCode::Other,
-            };
-
-            Failure::new(code, "cannot read the join token")
-                .why(with_causes(&error))
-                .fix("run this command as root on a server, or select a cluster with --kubeconfig FILE, --name LOCAL or --token-file FILE")
-        })?;
-
-        Ok(Self(AdminClient::Token(TokenClient::new(url, &token)?)))
-    }
-
-    /// Creates a client that acts as the user of a kubeconfig.
-    pub fn through(remote: KubeconfigClient) -> Self {
-        Self(AdminClient::User(Box::new(remote)))
-    }
-
-    pub(super) fn client(&self) -> &AdminClient {
-        &self.0
-    }
-
-    pub(super) fn has_token(&self) -> bool {
-        matches!(self.0, AdminClient::Token(_))
-    }
-
-    /// A new token for worker nodes that is not stored yet, and the id of the one that belongs to the join token.
-    pub(crate) fn draft_of(join: &JoinToken) -> (String, String) {
-        let own = AgentToken::of(join);
-        let (id, _) = own.bootstrap_token().split_once('.').unwrap_or_default();
-        (AgentToken::generate(join).to_string(), id.to_owned())
-    }
-
-    /// The result of [`Self::draft_of`] on the server.
-    pub(crate) async fn draft_token(&self) -> Result<(String, String), Failure> {
-        serde_json::from_slice(&self.0.ask_once(DRAFT_PATH).await?)
-            .step("cannot read the answer of the server")
-    }
-
-    /// The servers of the cluster.
-    ///
-    /// # Errors
-    /// The server does not answer.
-    pub async fn list(&self) -> Result<MemberList, Failure> {
-        let body = match self.0.ask(&Method::GET, PATH, ANSWER_MAX).await {
-            // Earlier versions show the servers to a kubeconfig only as a part of the status.
-            Err(failure) if failure.code() == FailureCode::Skew as u8 => {
-                self.0.ask(&Method::GET, STATUS_PATH, ANSWER_MAX).await?
-            }
-            body => body?,
-        };
-
-        serde_json::from_slice(&body)
-            .map(MemberList::without_former_leader)
-            .step("cannot read the answer of the server")
-    }
-
-    /// The status of the cluster. `None` if this client has no join token, or if the version of the server does not accept it
-    /// for this page.
-    ///
-    /// # Errors
-    /// The server does not answer, or refuses the token.
-    pub async fn status(&self) -> Result<Option<Value>, Failure> {
-        let AdminClient::Token(client) = &self.0 else {
-            return Ok(None);
-        };
-
-        match client.get_once(STATUS_PATH, ANSWER_MAX).await? {
-            Some(body) => serde_json::from_slice(&body).step("cannot read the answer of the server"),
-            // Every version answers this page, so it tells a wrong token from an earlier version.
-            None => self.list().await.map(|_| None),
-        }
-    }
-
-    /// The servers of the cluster, for a command that cannot work without a quorum.
-    ///
-    /// # Errors
-    /// The server does not answer; or it reaches no majority, which is a failure with `code`.
-    pub async fn with_quorum(&self, code: FailureCode) -> Result<MemberList, Failure> {
-        let deadline = tokio::time::Instant::now() + QUORUM_WAIT_MAX;
-
-        loop {
-            let membership = self.list().await?;
-
-            if membership.reaches_majority() {
-                return Ok(membership);
-            }
-
-            if tokio::time::Instant::now() >= deadline {
-                let silent = membership
-                    .members
-                    .iter()
-                    .filter(|member| member.reachable == Some(false));
-
-                let silent: Vec<String> = silent.map(ListedMember::label).collect();
-
-                return Err(Failure::new(code, "the cluster has no quorum, and this command needs one")
-                    .why(format!("the contacted server does not reach {}", silent.join(", ")))
-                    .fix("start or connect them, or ask one of them with --server; only if their data is lost: kontiki recover"));
-            }
-
-            tokio::time::sleep(POLL_PAUSE).await;
-        }
-    }
-
-    /// Removes a server from the cluster.
-    ///
-    /// # Errors
-    /// The cluster refuses, or does not answer.
-    pub async fn remove(&self, member: &ListedMember) -> Result<(), Failure> {
-        let path = format!("{PATH}/{}", member.id);
-        self.0.ask(&Method::DELETE, &path, ANSWER_MAX).await.map(drop)
-    }
-
-    /// Makes the server transfer its leadership. Returns whether it was the leader.
-    ///
-    /// # Errors
-    /// No other server takes over, or the server does not answer.
-    pub async fn transfer_leader(&self) -> Result<bool, Failure> {
-        let body = self.0.ask(&Method::POST, TRANSFER_PATH, ANSWER_MAX).await?;
-        serde_json::from_slice(&body).step("cannot read the answer of the server")
-    }
-
-    /// Waits until a server has joined and is a voter.
-    ///
-    /// # Errors
-    /// It is not a voter within that time.
-    pub async fn joined(&self, name: &str, within: Duration) -> Result<ListedMember, Failure> {
-        let deadline = tokio::time::Instant::now() + within;
-
-        loop {
-            let membership = self.list().await?;
-            let found = membership.find_one(name)?;
-
-            if let Some(voter) = found.filter(|member| member.role != MemberRole::Learner) {
-                return Ok(voter.clone());
-            }
-
-            if tokio::time::Instant::now() >= deadline {
-                let state = if found.is_some() {
-                    "caught up with the log"
-                } else {
-                    "joined the cluster"
-                };
-
-                return Err(Failure::new(
-                    FailureCode::TimedOut,
-                    format!("{name} has not {state} within {within:?}"),
-                )
-                .fix("start it with: kontiki server --join URL --token-file FILE; a witness with `kontiki witness`"));
-            }
-
-            tokio::time::sleep(POLL_PAUSE).await;
-        }
-    }
+    Ok(leads)
 }
 
 #[cfg(test)]

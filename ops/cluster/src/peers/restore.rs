@@ -1,35 +1,33 @@
-//! The endpoint of restores, and its client. `POST` has the request in its body, and answers when the objects are restored and
-//! the operations on the volumes exist. `GET` with the parameter `id` tells meanwhile how far the download is.
+//! The endpoint of restores. `POST` answers when the objects are restored and the operations on the volumes exist. `GET` with the
+//! parameter `id` tells meanwhile how far the download is.
 //!
 //! Another task executes the request, so a restore goes on if its client is lost.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use apiserver::OwnPageResponse;
+use apiserver::{AdminResponse, FailureStatus};
 use command::failure::{Failure, FailureCode, FailureContext as _};
-use http::{Method, StatusCode};
-use hyper::body::Bytes;
+use json_tree::{Value, json};
 use kontiki_backup::restore::{PendingRestore, RestoreError, ServerRestoreRequest, ServerRestoreResponse};
+use kontiki_backup::selection::RestoreEffect;
 use parking_lot::{Mutex, MutexGuard};
+use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot, watch};
 
-use super::members::MembersClient;
+use super::wire::{self, AUDITED_REQUEST};
 use crate::keys::file::KeyFile;
 
-pub(super) const PATH: &str = "/kontiki/v1/restore";
-/// The annotation of an audit event that has the request.
-const AUDITED: &str = "kontiki.local/restore";
+/// The annotation of an audit event that says what the restore has written.
+const AUDITED_WRITES: &str = "kontiki.local/restored";
+/// Number of objects that it names, so that the event stays below 32 KiB.
+const AUDITED_OBJECTS_MAX: usize = 50;
 
-/// Why a client has no response to a restore.
-#[derive(Debug)]
-pub enum RestoreCallError {
-    /// The server has answered with the error of the restore.
-    Failed(RestoreError),
-    /// The server is of an earlier version, or does not let this client use the endpoint. It has executed nothing.
-    NotOffered(Failure),
-    /// The request may have arrived.
-    NoResponse(Failure),
+/// How far the download of a restore is.
+#[derive(Serialize, Deserialize)]
+pub(super) struct RestoreProgress {
+    /// The line for the user; empty before the download begins.
+    pub(super) line: String,
 }
 
 /// Passes requests on to the task that executes them.
@@ -50,41 +48,45 @@ impl RestoreEndpoint {
         }
     }
 
-    /// Answers a `POST` of a client that may restore. `body` is `None` if it could not be read.
-    pub(super) async fn execute(&self, body: Option<&[u8]>) -> OwnPageResponse {
+    pub(super) async fn execute(&self, body: &[u8]) -> AdminResponse {
         let mut annotations = Vec::new();
+        let result = self.audited(body, &mut annotations).await;
 
-        let result = match decode(body) {
-            Ok(request) => {
-                annotations.push((AUDITED.to_owned(), request.for_log()));
-                self.pass_on(request).await
-            }
-            Err(failure) => Err(failure.into()),
-        };
-
-        let (status, answer) = match result {
-            Ok(response) => (200, json_tree::json!(response)),
-            Err(error) => (error.http_status(), error.to_status()),
-        };
-
-        OwnPageResponse {
-            status,
-            text: answer.to_string(),
-            is_json: true,
-            user: None,
+        AdminResponse {
+            result: result
+                .map(|response| json!(response))
+                .map_err(|error| status_of(&error)),
             annotations,
         }
     }
 
-    /// Answers a `GET`.
-    pub(super) fn progress(&self, query: &str) -> (u16, String) {
-        let id = query.strip_prefix("id=").unwrap_or_default();
-        let line = self.running().get(id).map(|progress| progress.borrow().clone());
+    pub(super) fn progress(&self, parameters: &[(String, String)]) -> Result<RestoreProgress, Failure> {
+        let id = parameters.iter().find(|(name, _)| name == "id");
+        let line = id.and_then(|(_, id)| self.running().get(id).map(|line| line.borrow().clone()));
 
-        match line {
-            Some(line) => (200, line),
-            None => (404, "this server executes no restore with that id\n".to_owned()),
+        line.map(|line| RestoreProgress { line }).ok_or_else(|| {
+            Failure::new(
+                FailureCode::NotFound,
+                "this server executes no restore with that id",
+            )
+        })
+    }
+
+    async fn audited(
+        &self,
+        body: &[u8],
+        annotations: &mut Vec<(String, String)>,
+    ) -> Result<ServerRestoreResponse, RestoreError> {
+        let request: ServerRestoreRequest = wire::decode_request(body)?;
+        annotations.push((AUDITED_REQUEST.to_owned(), request.for_log()));
+
+        let response = self.pass_on(request.clone()).await?;
+
+        if !request.dry_run {
+            annotations.push((AUDITED_WRITES.to_owned(), writes(&request, &response).to_string()));
         }
+
+        Ok(response)
     }
 
     async fn pass_on(&self, request: ServerRestoreRequest) -> Result<ServerRestoreResponse, RestoreError> {
@@ -123,52 +125,100 @@ impl RestoreEndpoint {
     }
 }
 
-fn decode(body: Option<&[u8]>) -> Result<ServerRestoreRequest, Failure> {
-    let invalid = Failure::new(FailureCode::Usage, "the server does not understand the request")
-        .fix("use the kontiki program of the server");
+/// The `Status` also has the fields of the error. Its `reason` tells what the store may have.
+fn status_of(error: &RestoreError) -> FailureStatus {
+    let FailureStatus(mut status) = wire::status_of(&error.clone().into());
 
-    let Some(body) = body else {
-        return Err(invalid.why("its body is too large or incomplete"));
-    };
+    for (name, value) in json!(error).as_object().into_iter().flatten() {
+        status[&**name] = value.clone();
+    }
 
-    serde_json::from_slice(body).map_err(|error| invalid.why(error))
+    FailureStatus(status)
 }
 
-impl MembersClient {
-    /// Requests a restore, and waits until its objects are written.
-    pub async fn restore(
-        &self,
-        request: &ServerRestoreRequest,
-    ) -> Result<ServerRestoreResponse, RestoreCallError> {
-        let encoded = serde_json::to_vec(request).step("cannot encode the request");
-        let encoded = encoded.map_err(|failure| RestoreCallError::Failed(failure.into()))?;
-        let sent = self.client().send(&Method::POST, PATH, encoded.into()).await;
-        let (status, body) = sent.map_err(RestoreCallError::NoResponse)?;
+/// What a restore has written, for the audit log.
+fn writes(request: &ServerRestoreRequest, response: &ServerRestoreResponse) -> Value {
+    let report = &response.objects;
+    let mut count = 0_usize;
+    let mut named = BTreeMap::new();
 
-        if let Ok(error) = serde_json::from_slice(&body) {
-            return Err(RestoreCallError::Failed(error));
-        }
+    // A restore into a new claim only compares the objects.
+    if request.writes_objects() {
+        for (object, effect) in &report.objects {
+            let verb = match effect {
+                RestoreEffect::Created => "created",
+                RestoreEffect::Updated => "updated",
+                RestoreEffect::Deleted => "deleted",
+                RestoreEffect::Kept => continue,
+            };
 
-        // A server of an earlier version takes the join token for an unknown credential here.
-        let is_closed = matches!(
-            status,
-            StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN | StatusCode::NOT_FOUND
-        );
+            count += 1;
 
-        match self.client().accepted(status, body) {
-            Ok(body) => serde_json::from_slice(&body)
-                .step("cannot read the answer of the server")
-                .map_err(RestoreCallError::NoResponse),
-            Err(failure) if is_closed => Err(RestoreCallError::NotOffered(failure)),
-            Err(failure) => Err(RestoreCallError::NoResponse(failure)),
+            if count <= AUDITED_OBJECTS_MAX {
+                named.insert(object, verb);
+            }
         }
     }
 
-    /// How far the download of a restore is, if the server that answers knows that.
-    pub async fn restore_progress(&self, id: &str) -> Option<String> {
-        let path = format!("{PATH}?id={id}");
-        let (status, body) = self.client().send(&Method::GET, &path, Bytes::new()).await.ok()?;
-        let has_line = status == StatusCode::OK && !body.is_empty();
-        has_line.then(|| String::from_utf8_lossy(&body).into_owned())
+    json!({
+        "revision": report.revision,
+        "previousRevision": report.previous_revision,
+        "count": count,
+        "objects": named,
+        "volumeOperations": response.data.operations.len(),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[track_caller]
+    fn check(error: &RestoreError, reason: &str, http_status: u16, exit_code: u8) {
+        let FailureStatus(status) = status_of(error);
+        assert_eq!(status["reason"], reason);
+        assert_eq!(status["code"], json!(http_status));
+
+        let received: RestoreError = serde_json::from_str(&status.to_string()).unwrap();
+        assert_eq!(Failure::from(received).code(), exit_code);
+    }
+
+    #[test]
+    fn an_error_has_the_status_and_the_exit_code_of_its_cause() {
+        let failure = |code| Failure::new(code, "it failed");
+        check(&failure(FailureCode::NotFound).into(), "NothingRestored", 404, 6);
+
+        let unconfirmed = RestoreError::Unconfirmed {
+            failure: failure(FailureCode::Unavailable),
+        };
+
+        check(&unconfirmed, "Unconfirmed", 503, 9);
+
+        let incomplete = RestoreError::Incomplete {
+            objects: 3,
+            revision: 7,
+            failure: failure(FailureCode::NotFound),
+        };
+
+        check(&incomplete, "Incomplete", 409, 7);
+    }
+
+    #[test]
+    fn the_audit_log_counts_all_writes_and_names_the_first() {
+        let mut objects: BTreeMap<_, _> = (100..300)
+            .map(|number| (format!("secrets/{number}"), "goes"))
+            .collect();
+        objects.insert("pods/kept".to_owned(), "stays");
+
+        let report = json!({"revision": 3, "time": "2027-01-01T00:00:00Z", "previousRevision": 9, "objects": objects, "warnings": []});
+        let response = json_tree::from_value(json!({"objects": report, "data": {}})).unwrap();
+        let request =
+            json_tree::from_value(json!({"id": "a1", "namespace": "shop", "at": "latest"})).unwrap();
+
+        let audited = writes(&request, &response);
+
+        assert_eq!(audited["count"], 200);
+        assert_eq!(audited["objects"]["secrets/100"], "deleted");
+        assert_eq!(audited["objects"].as_object().unwrap().len(), AUDITED_OBJECTS_MAX);
     }
 }

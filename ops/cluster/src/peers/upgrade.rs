@@ -1,23 +1,21 @@
-//! The feature level of the cluster: the page on which a server shows and raises it, and the client of that page.
+//! Shows and raises the feature level of the cluster.
 //!
 //! The level rises only on request, because a server that lacks the new level can no longer start, which rules out a
 //! rollback. A member that does not answer blocks the request in the same way as one that is too old, because its version is
 //! unknown. So does a node of another version, because the servers could no longer roll back to it.
 
+use std::fmt::Display;
 use std::path::Path;
 
 use api_objects::settings::unstored_earlier_defaults;
 use api_objects::tree::str_at;
-use command::failure::{Failure, FailureCode, FailureContext};
-use http::Method;
+use command::failure::{Failure, FailureCode};
 use raft_store::{FEATURE_LEVEL_MAX, Feature, MemberLevel, RaiseLevelError, Store, View};
 use serde::{Deserialize, Serialize};
 
-use super::members::{ANSWER_MAX, MembersClient};
+use super::members::MemberList;
 use crate::keys::file::KeyFile;
 use crate::skew::VERSION;
-
-pub(super) const PATH: &str = "/kontiki/v1/feature-level";
 
 /// The feature levels of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -48,6 +46,18 @@ impl FeatureLevels {
     /// Whether the cluster uses the highest level that the asked server supports.
     pub(crate) fn is_committed(&self) -> bool {
         self.used >= self.available
+    }
+
+    /// Adds the names of the servers.
+    pub(super) fn with_names(mut self, members: &MemberList) -> Self {
+        for server in &mut self.servers {
+            server.name = members
+                .find(&server.id)
+                .first()
+                .and_then(|listed| listed.name.clone());
+        }
+
+        self
     }
 
     /// A table of the servers below the level that the cluster uses.
@@ -95,8 +105,8 @@ impl FeatureLevels {
     }
 }
 
-/// Answers with the feature levels of the cluster.
-pub(super) async fn page(store: &Store) -> (u16, String) {
+/// The feature levels of the cluster, after asking each member.
+pub(super) async fn levels(store: &Store) -> FeatureLevels {
     let server = |MemberLevel {
                       member, supported, ..
                   }| ServerLevel {
@@ -108,23 +118,20 @@ pub(super) async fn page(store: &Store) -> (u16, String) {
 
     let servers = store.member_levels().await.into_iter().map(server).collect();
 
-    let levels = FeatureLevels {
+    FeatureLevels {
         used: store.feature_level(),
         available: FEATURE_LEVEL_MAX,
         servers,
-    };
-
-    (200, serde_json::to_string(&levels).expect("texts and numbers"))
+    }
 }
 
-/// Raises the feature level, and answers with the levels after that. `dir` is the directory of this server.
-pub(super) async fn commit(store: &Store, dir: &Path) -> (u16, String) {
+/// Raises the feature level, and returns the levels after that. `dir` is the directory of this server.
+pub(super) async fn commit(store: &Store, dir: &Path) -> Result<FeatureLevels, Failure> {
     // The client asks again. The servers store them within a second.
     if let Some(name) = unstored_default(store) {
-        return (
-            503,
-            format!("the cluster has not stored its value of the setting {name} yet\n"),
-        );
+        return Err(not_now(format!(
+            "the cluster has not stored its value of the setting {name} yet"
+        )));
     }
 
     // A server that is too old is the more basic obstacle, and its node would be named too.
@@ -139,25 +146,31 @@ pub(super) async fn commit(store: &Store, dir: &Path) -> (u16, String) {
         let dir = dir.to_owned();
 
         // A KMS provider may take long.
-        match tasks::spawn_blocking(move || check_nodes(&view, &dir)).await {
-            Ok(Ok(())) => {}
-            Ok(Err(why)) => return (409, format!("{why}\n")),
-            Err(error) => return (503, format!("{error}\n")),
-        }
+        let checked = tasks::spawn_blocking(move || check_nodes(&view, &dir)).await;
+        checked.map_err(not_now)?.map_err(blocked)?;
     }
 
     match store.raise_feature_level().await {
-        Ok(_) => page(store).await,
+        Ok(_) => Ok(levels(store).await),
         Err(error @ (RaiseLevelError::Unsupported { .. } | RaiseLevelError::Unanswered { .. })) => {
-            (409, format!("{error}\n"))
+            Err(blocked(error))
         }
         // The client asks again. A level that is already raised is not an error.
         Err(
             error @ (RaiseLevelError::MembersChanged
             | RaiseLevelError::Unconfirmed(_)
             | RaiseLevelError::Propose(_)),
-        ) => (503, format!("{error}\n")),
+        ) => Err(not_now(error)),
     }
+}
+
+fn not_now(why: impl Display) -> Failure {
+    Failure::new(FailureCode::Unavailable, format!("{why}")).fix("see `kontiki status`")
+}
+
+fn blocked(why: impl Display) -> Failure {
+    Failure::new(FailureCode::Conflict, format!("{why}"))
+        .fix("upgrade and start that host, or remove it from the cluster; then repeat this command")
 }
 
 /// Why the nodes keep the upgrade from being committed.
@@ -210,53 +223,6 @@ fn unstored_default(store: &Store) -> Option<&'static str> {
     let unstored = unstored_earlier_defaults(&settings.unwrap_or_default()["data"]);
 
     unstored.first().map(|(name, _)| *name)
-}
-
-impl MembersClient {
-    /// The feature levels of the cluster.
-    ///
-    /// # Errors
-    /// The server does not answer.
-    pub async fn feature_levels(&self) -> Result<FeatureLevels, Failure> {
-        self.ask_level(&Method::GET).await
-    }
-
-    /// Raises the feature level to the highest one that the asked server supports. Does nothing if it is raised
-    /// already.
-    ///
-    /// # Errors
-    /// A server does not support the level or does not answer, a node runs another version, or there is no leader.
-    pub async fn commit_upgrade(&self) -> Result<FeatureLevels, Failure> {
-        self.with_quorum(FailureCode::Conflict).await?;
-
-        self.ask_level(&Method::POST).await.map_err(|failure| {
-            if failure.code() == FailureCode::Conflict as u8 {
-                return failure.fix(
-                    "upgrade and start that host, or remove it from the cluster; then repeat this command",
-                );
-            }
-
-            failure
-        })
-    }
-
-    async fn ask_level(&self, method: &Method) -> Result<FeatureLevels, Failure> {
-        let servers = self.list().await?;
-
-        let body = self.client().ask(method, PATH, ANSWER_MAX).await?;
-
-        let mut levels: FeatureLevels =
-            serde_json::from_slice(&body).step("cannot read the answer of the server")?;
-
-        for server in &mut levels.servers {
-            server.name = servers
-                .find(&server.id)
-                .first()
-                .and_then(|listed| listed.name.clone());
-        }
-
-        Ok(levels)
-    }
 }
 
 #[cfg(test)]

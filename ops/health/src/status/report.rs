@@ -29,10 +29,10 @@ use super::summary::ServerSummary;
 use super::{content, metrics};
 use kontiki_cluster::disk_space::SAMPLE_EVERY;
 use kontiki_cluster::manifests::manifest_states;
+use kontiki_cluster::peers::ClusterPeers;
 use kontiki_cluster::peers::contacts::{LastContact, PeerContacts};
 use kontiki_cluster::peers::links::SummaryError;
 use kontiki_cluster::peers::members::membership;
-use kontiki_cluster::peers::{ClusterPeers, StatusPage};
 
 /// A server that joins gives up after this time.
 const LEARNING_MAX: Duration = Duration::from_secs(60);
@@ -141,24 +141,6 @@ impl HealthReporter {
     /// Sets or clears what is wrong with the notifications of this server, and the fix.
     pub fn set_notification_failure(&self, failure: Option<(String, String)>) {
         *self.0.own.notification_failure.lock() = failure;
-    }
-
-    /// The status for clients with the join token.
-    pub fn page(&self) -> StatusPage {
-        let reporter = self.clone();
-
-        Arc::new(move || {
-            let client = reporter.0.client.lock().clone();
-            let reporter = reporter.clone();
-
-            Box::pin(async move {
-                let mut status = reporter.evaluated(client?, Duration::ZERO).await.json.clone();
-
-                // The join token gives access to all objects and keys.
-                apiserver::disclose_changes(&mut status, |_change| true);
-                Some(status)
-            })
-        })
     }
 
     fn store(&self) -> &Store {

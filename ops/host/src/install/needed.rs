@@ -10,7 +10,7 @@ use controller_runtime::Client;
 use kontiki_cluster::administration::AdminAccess;
 use kontiki_cluster::config::files::HostSettings;
 use kontiki_cluster::config::own_url;
-use kontiki_cluster::peers::{ListedMember, MemberList, MemberRole, MembersClient};
+use kontiki_cluster::peers::{AdminClient, ListedMember, MemberList, MemberRole};
 use kontiki_cluster::server_url::server_of;
 use kontiki_cluster::{remains, witness, worker};
 use raft_store::StoppedMember;
@@ -132,7 +132,7 @@ async fn check_quorum(dir: &Path, server: &str) -> Result<(), Failure> {
     };
 
     let asking = async {
-        MembersClient::at(&format!("https://{server}"), &dir.join("join-token"))?
+        AdminClient::with_token_file(&format!("https://{server}"), &dir.join("join-token"))?
             .list()
             .await
     };

@@ -1,11 +1,8 @@
-//! Follows the operations of `kontiki restore --volumes`, and requests them for a server of an earlier version.
-
-use std::path::PathBuf;
+//! Follows the operations of `kontiki restore --volumes`.
 
 use command::failure::{Failure, FailureCode};
-use kontiki_backup::restore::{RequestedData, RestoreReport, ServerRestoreRequest};
-use kontiki_volumes::operations::objects::{CLAIMS, PODS};
-use kontiki_volumes::operations::restore::{ClaimPreparation, delete_new_claim};
+use kontiki_backup::restore::{RequestedData, ServerRestoreRequest};
+use kontiki_volumes::operations::restore::delete_new_claim;
 
 use super::{OperationResults, PATIENCE, VolumeSession};
 
@@ -42,22 +39,5 @@ impl VolumeSession<'_> {
         }
 
         Ok(ended)
-    }
-
-    /// Creates the operations after a server of an earlier version has restored the objects.
-    pub(in crate::cli) async fn request_data(
-        &self,
-        request: &ServerRestoreRequest,
-        restored: &RestoreReport,
-        destination: Option<PathBuf>,
-    ) -> Result<RequestedData, Failure> {
-        let moment = request.at.for_plan(restored.time, restored.named);
-        let objects = self.read(&[CLAIMS, PODS], &request.namespace).await?;
-        let mut claims = ClaimPreparation::new(&self.client, request, moment, destination);
-        let (records, mut data) = claims.prepare(&objects, restored).await?;
-
-        let created = self.create(records).await?;
-        data.operations = created.into_iter().map(|one| one.id).collect();
-        Ok(data)
     }
 }

@@ -1,4 +1,4 @@
-//! The client for the pages that a server offers to holders of the join token. [`super::pages`] answers them.
+//! Sends requests with a token for servers or witnesses: those of a host that joins, and those of [`super::client`].
 //!
 //! A joining host has no CA certificate yet, so the client verifies the server against the hash of the CA in the token. It
 //! sends the token only after that handshake has succeeded, because the token can grant full control of the cluster.
@@ -10,32 +10,31 @@ use access::pki::{JoinToken, PkiError, connect_error};
 use axum::body::Body;
 use command::failure::{Failure, FailureCode};
 use dialer::Http1Client;
-use http::{Method, Request, StatusCode, header};
+use http::{Method, Request, Response, StatusCode, header};
 use http_body_util::{BodyExt as _, Limited};
 use hyper::body::Bytes;
 use rustls::CertificateError;
 use rustls::pki_types::{InvalidDnsNameError, ServerName};
 use tokio_rustls::TlsConnector;
 
+use super::wire;
 use crate::clock;
+use crate::kubeconfig::COMMAND;
 use crate::server_url::server_of;
 
 const ATTEMPT_MAX: Duration = Duration::from_secs(5);
 const RETRY_PAUSE: Duration = Duration::from_millis(300);
 const ANSWER_BYTES_MAX: usize = 32 << 20;
-/// The status of a page that cannot answer at the moment. The request is repeated, and the text is shown if it never
-/// succeeds.
-const NOT_NOW: StatusCode = StatusCode::SERVICE_UNAVAILABLE;
 const CERTIFICATE_REMEDY: &str = "if its certificate lacks this address, start that server with --node-ip; if it lacks this name, with --tls-san";
 
-/// A client for one server's pages that authenticates with the join token.
-pub struct TokenClient {
+/// One server, and the token for it. Each request has a connection of its own.
+pub(super) struct TokenConnection {
     /// `HOST:PORT` of the API.
     server: String,
     token: JoinToken,
 }
 
-impl TokenClient {
+impl TokenConnection {
     /// Parses the URL of a server and a join token.
     ///
     /// # Errors
@@ -69,7 +68,7 @@ impl TokenClient {
         &self.token
     }
 
-    /// Requests a page. Repeats the request while the server cannot answer it.
+    /// Repeats a request while the server does not answer or cannot execute it.
     ///
     /// # Errors
     /// The server does not answer in time, refuses the request, or belongs to another cluster.
@@ -85,23 +84,9 @@ impl TokenClient {
                 matches!(&attempt, Ok(Err(error)) if error.certificate_problem().is_some());
 
             let why = match attempt {
-                Ok(Ok((StatusCode::OK, body))) => return Ok(body),
-                Ok(Ok((StatusCode::UNAUTHORIZED, _))) => {
-                    return Err(Failure::new(
-                        FailureCode::Permission,
-                        "the cluster does not accept this token",
-                    )
-                    .why("it is wrong, has expired, is used up, or was replaced with `kontiki token replace`")
-                    .fix("copy the file join-token from a server's data directory"));
-                }
-                Ok(Ok((StatusCode::CONFLICT, body))) => {
-                    return Err(Failure::new(
-                        FailureCode::Conflict,
-                        String::from_utf8_lossy(&body).trim(),
-                    ));
-                }
-                Ok(Ok((NOT_NOW, body))) => String::from_utf8_lossy(&body).trim().to_owned(),
-                Ok(Ok((status, body))) => format!("{status}: {}", String::from_utf8_lossy(&body).trim()),
+                Ok(Ok(response)) if response.status() == StatusCode::OK => return Ok(response.into_body()),
+                Ok(Ok(response)) if may_pass(response.status()) => wire::message_of(&response),
+                Ok(Ok(response)) => return Err(self.refusal(&response)),
                 Ok(Err(error)) if error.certificate_problem() == Some(&CertificateError::UnknownIssuer) => {
                     return Err(Failure::new(
                         FailureCode::Permission,
@@ -149,43 +134,40 @@ impl TokenClient {
         }
     }
 
-    /// Sends a request that may take long, and does not repeat it. Returns the status and the body of any response.
+    /// Sends a request once, and returns any response.
     pub(super) async fn send(
         &self,
         method: &Method,
         path: &str,
         body: Bytes,
-    ) -> Result<(StatusCode, Bytes), Failure> {
-        self.attempt(method, path, body).await.map_err(|error| {
-            Failure::new(
-                FailureCode::Unavailable,
-                format!("{} does not answer", self.server),
-            )
-            .why(error)
-            .fix("start the server, or name it with --server")
-        })
-    }
-
-    /// Requests a page that may take long, and does not repeat the request. `None` if the server refuses the token for it.
-    pub(super) async fn get_once(&self, path: &str, within: Duration) -> Result<Option<Bytes>, Failure> {
+        within: Option<Duration>,
+    ) -> Result<Response<Bytes>, Failure> {
         let silent = Failure::new(
             FailureCode::Unavailable,
             format!("{} does not answer", self.server),
         );
+        let within = within.unwrap_or(Duration::MAX);
 
-        let fix = "see its log, or ask another server with --server";
-
-        match tokio::time::timeout(within, self.attempt(&Method::GET, path, Bytes::new())).await {
-            Ok(Ok((StatusCode::OK, body))) => Ok(Some(body)),
-            Ok(Ok((StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN, _))) => Ok(None),
-            Ok(Ok((status, body))) => Err(silent
-                .why(format!("{status}: {}", String::from_utf8_lossy(&body).trim()))
-                .fix(fix)),
+        match tokio::time::timeout(within, self.attempt(method, path, body)).await {
+            Ok(Ok(response)) => Ok(response),
             Ok(Err(error)) => Err(silent
                 .why(error)
                 .fix("start the server, or name it with --server")),
-            Err(_) => Err(silent.why(format!("no answer in {within:?}")).fix(fix)),
+            Err(_) => Err(silent
+                .why(format!("no answer in {within:?}"))
+                .fix("see its log, or ask another server with --server")),
         }
+    }
+
+    /// The failure that a response means.
+    pub(super) fn refusal(&self, response: &Response<Bytes>) -> Failure {
+        if response.status() != StatusCode::UNAUTHORIZED {
+            return wire::failure_of(&self.server, response);
+        }
+
+        Failure::new(FailureCode::Permission, "the cluster does not accept this token")
+            .why("it is wrong, has expired, is used up, or was replaced with `kontiki token replace`")
+            .fix("copy the file join-token from a server's data directory")
     }
 
     async fn attempt(
@@ -193,7 +175,7 @@ impl TokenClient {
         method: &Method,
         path: &str,
         body: Bytes,
-    ) -> Result<(StatusCode, Bytes), AttemptError> {
+    ) -> Result<Response<Bytes>, AttemptError> {
         let tcp = dialer::connect(&self.server).await?;
 
         let host = self
@@ -213,29 +195,22 @@ impl TokenClient {
             .method(method)
             .uri(path)
             .header(header::HOST, &self.server)
+            .header(header::USER_AGENT, COMMAND)
             .header(header::AUTHORIZATION, format!("Bearer {}", self.token))
             .body(Body::from(body))?;
 
-        let answer = sender.send_request(request).await?;
-        let status = answer.status();
-        let body = Limited::new(answer.into_body(), ANSWER_BYTES_MAX).collect().await;
-        Ok((status, body.map_err(AttemptError::Body)?.to_bytes()))
+        let (head, body) = sender.send_request(request).await?.into_parts();
+        let body = Limited::new(body, ANSWER_BYTES_MAX).collect().await;
+        Ok(Response::from_parts(
+            head,
+            body.map_err(AttemptError::Body)?.to_bytes(),
+        ))
     }
 }
 
-/// The failure for a response to a request that is not repeated.
-pub(super) fn refusal(server: &str, status: StatusCode, body: &[u8]) -> Failure {
-    if status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS {
-        return Failure::new(
-            FailureCode::Unavailable,
-            format!("{server} cannot carry out the request"),
-        )
-        .why(format!("{status}: {}", String::from_utf8_lossy(body).trim()))
-        .fix("see `kontiki status`");
-    }
-
-    Failure::new(FailureCode::Permission, format!("{server} refuses the request: {status}"))
-        .fix("check that the join token is that of this cluster, and that the server is not older than this binary")
+/// Whether a later attempt may succeed.
+fn may_pass(status: StatusCode) -> bool {
+    status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS
 }
 
 /// Why a request has got no response.
@@ -273,19 +248,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_fault_of_the_server_is_no_missing_permission() {
-        let blames_token = |status| format!("{:?}", refusal("a", status, b"")).contains("join token");
-        assert!(blames_token(StatusCode::UNAUTHORIZED));
-        assert!(!blames_token(StatusCode::SERVICE_UNAVAILABLE));
-        assert!(!blames_token(StatusCode::TOO_MANY_REQUESTS));
-    }
-
-    #[test]
     fn an_address_has_a_port_or_gets_one() {
         let token = format!("KT1.{}.{}", "ab".repeat(32), "cd".repeat(16));
 
         let server = |url: &str| {
-            TokenClient::new(url, &token)
+            TokenConnection::new(url, &token)
                 .map(|client| client.server)
                 .map_err(|error| error.to_string())
         };
@@ -309,6 +276,6 @@ mod tests {
             assert!(server(wrong).is_err(), "{wrong}");
         }
 
-        assert!(TokenClient::new("https://host", "KT1.ab.cd").is_err());
+        assert!(TokenConnection::new("https://host", "KT1.ab.cd").is_err());
     }
 }
