@@ -291,7 +291,7 @@ pub(super) fn listed(warnings: &[String]) -> String {
 }
 
 /// The directory of the backups, also if `--from` names one of them.
-pub(super) fn destination(from: &Path) -> PathBuf {
+fn destination(from: &Path) -> PathBuf {
     let is_one = from.extension().is_some_and(|end| end == "json") && !from.is_dir();
     from.parent().filter(|_| is_one).unwrap_or(from).to_owned()
 }

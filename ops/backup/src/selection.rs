@@ -39,14 +39,13 @@ const NAMESPACES: &str = "namespaces";
 const CLUSTER_SCOPE: &str = "";
 
 /// A namespace, or one object.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug)]
 pub struct RestoreSelection {
     /// The namespace that is restored, or that of the object.
     pub namespace: String,
     /// The resource and the name of a single object; `None` selects the whole namespace.
     pub object: Option<(String, String)>,
     /// Whether the caller restores the data of the claims afterwards.
-    #[serde(default)]
     pub with_data: bool,
 }
 

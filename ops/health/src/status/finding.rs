@@ -39,7 +39,7 @@ pub struct HealthFinding {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cause: Option<FindingCause>,
     /// What was changed before a workload failed, the best fit first. All that comes from the history of objects is only here,
-    /// because `apiserver::disclose_changes` decides for each reader. Notifications and metrics never have it.
+    /// because the API server decides for each reader. Notifications and metrics never have it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub changes: Vec<PrecedingChange>,
     /// The subjects whose failure would explain this finding, such as the node of a pod.

@@ -11,7 +11,7 @@
 //!
 //! | Module | Responsibility |
 //! |---|---|
-//! | `claims` | step 3. A command executes it itself for a server of an earlier version. |
+//! | `claims` | step 3 |
 //! | `of_objects` | the first record, and the writes that step 4 adds to the objects |
 
 mod claims;
@@ -34,7 +34,8 @@ use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
-pub use self::claims::{ClaimPreparation, delete_new_claim, failure_code};
+use self::claims::ClaimPreparation;
+pub use self::claims::{delete_new_claim, failure_code};
 pub use self::of_objects::OF_OBJECTS;
 pub(super) use self::of_objects::is_in_journal;
 use super::environment::OperationEnv as _;

@@ -30,7 +30,7 @@ const POLL_EVERY: Duration = Duration::from_millis(250);
 const ANSWER_MAX: Duration = Duration::from_secs(15);
 
 /// The claims of one restore. It remembers what it has changed, because a restore plans again after a conflict.
-pub struct ClaimPreparation<'a> {
+pub(super) struct ClaimPreparation<'a> {
     client: &'a Client,
     request: &'a ServerRestoreRequest,
     moment: RestorePoint,
@@ -42,7 +42,7 @@ pub struct ClaimPreparation<'a> {
 
 impl<'a> ClaimPreparation<'a> {
     /// `destination` has the backups of the volumes; without one, the servers find them.
-    pub fn new(
+    pub(super) fn new(
         client: &'a Client,
         request: &'a ServerRestoreRequest,
         moment: RestorePoint,
@@ -59,12 +59,12 @@ impl<'a> ClaimPreparation<'a> {
     }
 
     /// The uid of the claim that was created for `--into`.
-    pub fn new_claim(&self) -> Option<&str> {
+    pub(super) fn new_claim(&self) -> Option<&str> {
         self.new_claim.as_deref()
     }
 
     /// Returns the records for the claims of a report, and the rest of the response. `objects` has the present claims and pods.
-    pub async fn prepare(
+    pub(super) async fn prepare(
         &mut self,
         objects: &dyn ObjectLookup,
         restored: &RestoreReport,
