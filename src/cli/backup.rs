@@ -237,9 +237,12 @@ impl BackupCommandArgs {
                 no_volumes,
             } => backup.reading().verify(boot, (!no_volumes).then_some(progress))?,
             BackupVerb::ExportKeys { file, connection } => {
-                ExportedKeys::export(&connection.server_dir()?.join("server"), &file, || {
-                    writing::password(&connection)
-                })?;
+                ExportedKeys::export(
+                    &connection.server_dir()?.join("server"),
+                    &file,
+                    || writing::password(&connection),
+                    || writing::encrypts_backups(&connection),
+                )?;
 
                 writing::record_export(&connection, &file);
 

@@ -63,12 +63,13 @@ pub(super) struct ExportedKeys {
 }
 
 impl ExportedKeys {
-    /// Copies the keys from the directory of a server into a file. `password` is called once they are read. An existing file is
-    /// replaced only if it loses nothing.
+    /// Copies the keys from the directory of a server into a file. The cluster is asked for the `password`, and whether it
+    /// `encrypts_backups`, once they are read. An existing file is replaced only if it loses nothing.
     pub(super) fn export(
         dir: &Path,
         to: &Path,
         password: impl FnOnce() -> Option<RepositoryPassword>,
+        encrypts_backups: impl FnOnce() -> bool,
     ) -> Result<(), Failure> {
         await_token_key(dir);
         let mut files = BTreeMap::new();
@@ -98,6 +99,11 @@ impl ExportedKeys {
         let existing = Self::read(to).ok();
         let password = password().or_else(|| existing.as_ref()?.volume_password());
         files.extend(password.map(|password| (VOLUME_PASSWORD, password.text().to_owned())));
+
+        if existing.as_ref().is_some_and(Self::expects_encryption) || encrypts_backups() {
+            files.insert(ENCRYPTS_BACKUPS, true.to_string());
+        }
+
         let text = format!("{:#}\n", json_tree::json!(files));
 
         let is_kept = |old: Self| {

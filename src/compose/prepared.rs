@@ -337,6 +337,10 @@ async fn open_store(data_dir: Option<&Path>, peers: Option<&ClusterPeers>) -> Re
     if let Some(peers) = peers {
         options.member = peers.member();
         options.peering = Some(peers.peering());
+
+        if let Some(dir) = data_dir {
+            kontiki_cluster::revisions::skip_used(dir, peers.member());
+        }
     }
 
     let opened = Store::open(options, Env::system()).await;

@@ -316,6 +316,17 @@ pub(super) fn password(connection: &ConnectionFlags) -> Option<RepositoryPasswor
     run(asking).inspect_err(warn).ok()
 }
 
+/// Whether the cluster is known to encrypt its backups. [`password`] has warned if it does not answer.
+pub(super) fn encrypts_backups(connection: &ConnectionFlags) -> bool {
+    let asking = async {
+        let members = connection.members()?;
+        let answer = tokio::time::timeout(PASSWORD_WAIT_MAX, members.feature_levels()).await;
+        answer.step("the cluster does not answer")?
+    };
+
+    run(asking).is_ok_and(|levels| levels.used >= raft_store::Feature::EncryptedBackups.level())
+}
+
 /// Tells the cluster which backup key the file has, so that its status stops asking for an export.
 pub(super) fn record_export(connection: &ConnectionFlags, file: &Path) {
     let recording = async {

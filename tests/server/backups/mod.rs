@@ -7,6 +7,7 @@ mod destinations;
 mod disks;
 mod entrance;
 mod keys;
+mod running;
 mod steps;
 
 use std::path::Path;
@@ -17,6 +18,7 @@ use anyhow::{Context, Result, ensure};
 use http::Method;
 use serde_json::{Value, json};
 use tests::hosts::Hosts;
+use tests::ledger::CONFIGMAPS;
 use tests::server::ServerProcess;
 use tests::wait::until;
 
@@ -221,16 +223,22 @@ async fn latest_follows_restores_and_backups_of_the_released_version(
 
     start(&mut server, None).await?;
 
+    let mut forgotten = 0;
+
     for number in 0..3 {
-        write(&server, &format!("forgotten-{number}")).await?;
+        forgotten = write(&server, &format!("forgotten-{number}")).await?;
     }
 
-    // The copy uses the revisions of these writes again.
     server.kill();
     std::fs::remove_dir_all(&server.data)?;
     std::fs::rename(folder.join("copy"), &server.data)?;
     let before = backups_of(&server, "1")?.len();
     start(&mut server, None).await?;
+
+    // The copy used to give these revisions to other writes, and continued a watch from them.
+    let watch = format!("{CONFIGMAPS}?watch=1&timeoutSeconds=1&resourceVersion={forgotten}");
+    let event = server.must(Method::GET, &watch, None).await?;
+    ensure!(event["object"]["code"] == 410, "{event}");
 
     until("the copy has a backup", async || {
         Ok(backups_of(&server, "1")?.len() > before)
