@@ -247,6 +247,8 @@ pub(super) fn roll_back(flags: &FleetFlags, progress: &ProgressReporter) -> Resu
                 flags.wait_for_others(&one.host)?;
             }
 
+            flags.wait_for_journals()?;
+
             fleet.holds.iter_mut().try_for_each(HostLock::check)?;
             one.host.check_rollback(&one.found, flags.feature_level()?)?;
 

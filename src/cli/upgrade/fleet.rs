@@ -6,14 +6,16 @@ use clap::Args;
 use command::failure::{Failure, FailureCode};
 use command::process::run;
 use command::progress::ProgressReporter;
+use kontiki_backup::restore::{JOURNAL_LABEL, journal_name};
 use kontiki_host::role::ServiceRole;
 use kontiki_host::upgrade::hosts::{self, HostInspection, UpgradeHost};
 use kontiki_host::upgrade::login::{HostLock, HostLogin};
-use netproxy::views::items;
+use netproxy::views::{items, text};
 
 use super::survey;
 use crate::cli::member::ConnectionFlags;
 
+const SYSTEM_CONFIG_MAPS: &str = "/api/v1/namespaces/kube-system/configmaps";
 const POLL_PAUSE: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Args)]
@@ -178,6 +180,29 @@ impl FleetFlags {
                 ))
             },
         )
+    }
+
+    /// Waits until no restore or undelete is being written in parts.
+    ///
+    /// Upgrade from 0.5.0: its servers would never write the remaining parts.
+    pub(super) fn wait_for_journals(&self) -> Result<(), Failure> {
+        let unfinished = async || {
+            let query = [("labelSelector", JOURNAL_LABEL)];
+            let listed = self.connection.api()?.get(SYSTEM_CONFIG_MAPS, &query).await?;
+
+            // Admission protects the name, and not the label.
+            let mut names = items(&listed["items"])
+                .iter()
+                .map(|map| text(&map["metadata"]["name"]));
+            let record = names.find(|name| name.starts_with(&journal_name("")));
+
+            Ok(record.map(|name| format!("the ConfigMap kube-system/{name} has its remaining objects")))
+        };
+
+        self.wait("a restore or an undelete has not ended", Duration::ZERO, unfinished)
+            .map_err(|failure| {
+                failure.fix("repeat the command after `kontiki volume wait`; to give up those objects, delete the ConfigMap")
+            })
     }
 
     /// Waits until a restarted host and the cluster work, and have done so for a while.

@@ -231,6 +231,13 @@ resumption() {
 }
 
 back() {
+    # No server can read this record, so it stays like that of a restore that has not ended.
+    local journal=kontiki-volume-operation-journal-stuck
+    kubectl -n kube-system create configmap $journal
+    kubectl -n kube-system label configmap $journal kontiki.local/journal=stuck
+    gives 5 "a restore or an undelete has not ended*$journal" rollback --timeout 5s
+    kubectl -n kube-system delete configmap $journal
+
     gives 0 "node worker rolled back*server $first rolled back*hosts run their previous program" rollback
     run old first worker ${KONTIKI_DOCS_FULL:+second third}
     [ "$(container)" = "$(cat "$shared/container")" ]
