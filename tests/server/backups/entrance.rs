@@ -1,4 +1,4 @@
-//! The endpoint of restores, on a server that has a backup of the namespace `large` in the directory `backups`.
+//! The endpoints of backups and restores, on a server that has a backup of the namespace `large` in the directory `backups`.
 
 use std::path::Path;
 use std::process::Command;
@@ -10,9 +10,11 @@ use http::{Method, Request};
 use http_body_util::Full;
 use serde_json::{Value, json};
 use tests::server::{ServerProcess, succeed};
+use tests::wait::until;
 
 use super::steps;
 
+const BACKUPS: &str = "/kontiki/v1/backups";
 const RESTORE: &str = "/kontiki/v1/restore";
 const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";
 
@@ -24,7 +26,7 @@ fn of_secret(name: &str) -> Value {
 pub async fn errors_have_a_status_and_a_reason(server: &ServerProcess) -> Result<()> {
     let misspelled = json!({"id": "a1", "namespace": "large", "objekt": ["secrets", "key"], "at": "latest"});
 
-    for (request, code, cause) in [(of_secret("none"), 404, "NotFound"), (misspelled, 400, "Usage")] {
+    for (request, code, cause) in [(of_secret("none"), 404, "NotFound"), (misspelled, 400, "Skew")] {
         let (status, error) = server
             .api()
             .await?
@@ -81,21 +83,79 @@ pub async fn only_an_administrator_may_restore(server: &ServerProcess) -> Result
     Ok(())
 }
 
-pub async fn the_form_of_earlier_versions_is_served(server: &ServerProcess) -> Result<()> {
-    let secret = "/api/v1/namespaces/large/secrets/key";
-    server.must(Method::DELETE, secret, None).await?;
+/// A failed backup used to have the status 200.
+pub async fn a_failed_backup_is_a_failure_in_the_audit_log(
+    server: &ServerProcess,
+    folder: &Path,
+) -> Result<()> {
+    std::fs::write(folder.join("plain-file"), "")?;
+    let refusal = server
+        .ask("backup create plain-file/backups")
+        .err()
+        .context("a refusal")?;
 
-    let selection = json!({"namespace": "large", "object": ["secrets", "key"]});
-    let request =
-        json!({"restore": {"from": null, "at": "latest", "selection": selection, "dry_run": false}});
-    let path = format!(
-        "/kontiki/v1/backups?{}",
-        URL_SAFE_NO_PAD.encode(request.to_string())
+    let event = audit_event(server, BACKUPS, "plain-file").await?;
+    let status = &event["responseStatus"];
+    ensure!(event["user"]["username"] == "kontiki:join-token", "{event}");
+    ensure!(
+        status["status"] == "Failure" && status["code"].as_u64() >= Some(400),
+        "{event}"
     );
-    let answer = server.must(Method::POST, &path, None).await?;
 
-    ensure!(answer["Ok"]["objects"]["secrets/key"] == "returns", "{answer}");
-    server.must(Method::GET, secret, None).await.map(drop)
+    let what = status["failure"]["what"].as_str().context("the failure")?;
+    ensure!(refusal.to_string().contains(what), "{refusal}");
+    Ok(())
+}
+
+pub async fn the_audit_log_names_who_has_restored_what(server: &ServerProcess) -> Result<()> {
+    server
+        .must(Method::DELETE, "/api/v1/namespaces/large/secrets/key", None)
+        .await?;
+
+    let request =
+        json!({"id": "audited", "namespace": "large", "object": ["secrets", "key"], "at": "latest"});
+    server.must(Method::POST, RESTORE, Some(&request)).await?;
+
+    let event = audit_event(server, RESTORE, "audited").await?;
+    let written = event["annotations"]["kontiki.local/restored"].as_str();
+    let written: Value = serde_json::from_str(written.context("the writes")?)?;
+
+    ensure!(event["user"]["username"] == "kubernetes-admin", "{event}");
+    ensure!(
+        written["count"] == 1 && written["objects"] == json!({"secrets/key": "created"}),
+        "{written}"
+    );
+    Ok(())
+}
+
+/// Upgrade from 0.5.0: its `upgrade apply` asks in this form.
+pub async fn the_previous_release_gets_its_form(server: &ServerProcess) -> Result<()> {
+    let path = format!("{BACKUPS}?{}", URL_SAFE_NO_PAD.encode(r#""report""#));
+    let answer = server.must(Method::POST, &path, None).await?;
+    ensure!(answer["Ok"]["last"]["name"].is_string(), "{answer}");
+    Ok(())
+}
+
+/// Waits for the event of a request whose body contains `part`.
+async fn audit_event(server: &ServerProcess, path: &str, part: &str) -> Result<Value> {
+    let is_wanted = |event: &Value| {
+        let request = event["annotations"]["kontiki.local/request"].as_str();
+        event["requestURI"] == path && request.is_some_and(|request| request.contains(part))
+    };
+
+    let mut found = None;
+
+    until("the audit log has the event", async || {
+        let log = std::fs::read_to_string(server.data.join("server/audit/audit.log"))?;
+        found = log
+            .lines()
+            .filter_map(|line| serde_json::from_str(line).ok())
+            .find(is_wanted);
+        Ok(found.is_some())
+    })
+    .await?;
+
+    found.context("an event")
 }
 
 /// The directory has the backups of this cluster and of that in `released.tar.gz`.

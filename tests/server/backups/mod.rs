@@ -323,7 +323,9 @@ async fn a_large_namespace_is_verified_and_restored(hosts: &Hosts, folder: &Path
 
     entrance::errors_have_a_status_and_a_reason(&server).await?;
     entrance::only_an_administrator_may_restore(&server).await?;
-    entrance::the_form_of_earlier_versions_is_served(&server).await?;
+    entrance::a_failed_backup_is_a_failure_in_the_audit_log(&server, folder).await?;
+    entrance::the_audit_log_names_who_has_restored_what(&server).await?;
+    entrance::the_previous_release_gets_its_form(&server).await?;
     entrance::keys_select_the_backups_of_another_cluster(&server, folder).await
 }
 
