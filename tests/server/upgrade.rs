@@ -111,6 +111,8 @@ async fn upgrade(versions: Versions) -> Result<()> {
 
     replace(&mut cluster, 1, &versions.old).await?;
     writes.advance().await?;
+    writes_a_backup(&cluster[0], &versions.old)?;
+    writes_a_backup(&cluster[1], &versions.new)?;
 
     writes
         .check(&cluster, 1)
@@ -161,6 +163,20 @@ async fn upgrade(versions: Versions) -> Result<()> {
 
     serves_the_preview(&cluster, &versions.new).await?;
     writes.end(&cluster).await
+}
+
+/// `upgrade apply` of either version asks a server of either version for one.
+fn writes_a_backup(server: &ServerProcess, program: &Path) -> Result<()> {
+    let mut command = server.command(program);
+    command.args(["backup", "create", "--no-volumes", "--server", &server.url()]);
+    command
+        .arg("--data-dir")
+        .arg(&server.data)
+        .arg(server.data.with_extension("backups"));
+
+    let said = tests::server::succeed(&mut command)?;
+    ensure!(said.contains("objects at revision"), "{said}");
+    Ok(())
 }
 
 struct Versions {
