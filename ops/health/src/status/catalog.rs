@@ -189,7 +189,7 @@ catalog! {
         VolumeBackupOverdue: Warning,
         VolumeBackupMissing: Warning,
         VolumeBackupOnSameHost: Info,
-        VolumeSkippedByVelero: Info,
+        VolumeSkippedByVelero: Warning,
         VolumeOversized: Info,
         VolumeFull: Warning,
         VolumeNearlyFull: Info,
