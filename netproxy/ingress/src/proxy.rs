@@ -57,6 +57,7 @@ use crate::config::{ListenerAddress, SECRETS, is_udp, udp_address};
 pub use http1::decode_response;
 use loader::ConfigLoader;
 use relay::IngressProxy;
+use tasks::retry;
 use workers::ProxyWorkers;
 
 const PORT_NOTED_EVERY: Duration = Duration::from_secs(2);
@@ -222,14 +223,11 @@ async fn open_port(port: u16, problems: &NodeProblems) -> tokio::net::TcpListene
 }
 
 async fn start_workers() -> Arc<ProxyWorkers> {
-    loop {
-        match ProxyWorkers::start().await {
-            Ok(workers) => return Arc::new(workers),
-            Err(error) => tracing::warn!(%error, "cannot start the threads of the ingress proxy, retrying"),
-        }
+    let starting = retry::until_ok(retry::every(pool::SWEEP), ProxyWorkers::start, |error| {
+        tracing::warn!(%error, "cannot start the threads of the ingress proxy, retrying");
+    });
 
-        tokio::time::sleep(pool::SWEEP).await;
-    }
+    Arc::new(starting.await)
 }
 
 /// The ports of an entrance with their node ports.

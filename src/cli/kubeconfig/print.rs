@@ -6,6 +6,7 @@ use clap::Args;
 use command::failure::{Failure, FailureCode, FailureContext};
 use command::output::answer;
 use command::process::run;
+use tasks::retry::{self, Retryable as _};
 
 use crate::cli::connection::ApiFlags;
 
@@ -67,18 +68,15 @@ impl KubeconfigPrintArgs {
     async fn ready(&self) -> Result<(), Failure> {
         let began = Instant::now();
 
-        loop {
-            let asking = async { self.api.connect()?.send("/readyz", &[], "*/*", None).await };
-            let Err(failure) = asking.await else { return Ok(()) };
+        let asking = (|| async { self.api.connect()?.send("/readyz", &[], "*/*", None).await })
+            .retry(retry::every(POLL_PAUSE))
+            .when(|_| began.elapsed() < self.timeout);
 
-            if began.elapsed() >= self.timeout {
-                return Err(Failure::new(FailureCode::TimedOut, "the cluster is not ready")
-                    .why(failure.summary())
-                    .fix("read the log of the server, or wait longer with --timeout"));
-            }
-
-            tokio::time::sleep(POLL_PAUSE).await;
-        }
+        asking.await.map(drop).map_err(|failure| {
+            Failure::new(FailureCode::TimedOut, "the cluster is not ready")
+                .why(failure.summary())
+                .fix("read the log of the server, or wait longer with --timeout")
+        })
     }
 }
 

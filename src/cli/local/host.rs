@@ -25,6 +25,7 @@ use kontiki_local::settings::{LocalCni, LocalSettings};
 use kontiki_local::{ExistingCluster, containerd, names, processes, sources};
 use node_problems::NodeProblems;
 use nodeagent::KubeletConfiguration;
+use tasks::retry::{self, Retryable as _};
 
 use crate::compose::{self, NodeConfig, scheduler};
 
@@ -300,14 +301,12 @@ fn enrolment(host: &HostLayout, timeout: Duration) -> Result<WitnessEnrolment, F
     run(async {
         let deadline = tokio::time::Instant::now() + timeout;
 
-        loop {
-            match invite().await {
-                Err(_) if tokio::time::Instant::now() < deadline => {
-                    tokio::time::sleep(INVITATION_PAUSE).await;
-                }
-                token => return WitnessEnrolment::new(&url, &token?.to_string()),
-            }
-        }
+        let token = invite
+            .retry(retry::every(INVITATION_PAUSE))
+            .when(|_| tokio::time::Instant::now() < deadline)
+            .await?;
+
+        WitnessEnrolment::new(&url, &token.to_string())
     })
 }
 
