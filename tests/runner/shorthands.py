@@ -1,7 +1,10 @@
 """The steps that several parts of stages.py share. An argument in capitals is a variable of the environment."""
 
 from conditions import SYSTEMD, debian_for, root, variable
-from steps import Command, Needs, Step, Timed, WithTestProgram, WithVariables
+from steps import Command, Needs, Step, Timed, WithDefault, WithTestProgram, WithVariables
+
+# The commit of version 0.5.0.
+PREVIOUS_RELEASE = '300381d3f7dc6691dbf3865c955062b8e397289e'
 
 
 def run(line: str, **variables: str | None) -> Step:
@@ -27,6 +30,13 @@ def node_tests(filters: str, **variables: str) -> Step:
 
 def upstream_tests(filters: str) -> Step:
     return cargo_test(f'--test upstream -- {filters}')
+
+
+def with_previous_release(*steps: Step) -> Step:
+    """Sets OLD, unless it is set, to a program that is built once from the commit of the previous release."""
+    built = f'$KONTIKI_CACHE/releases/{PREVIOUS_RELEASE}/kontiki'
+    build = run(f'sh tests/scripts/previous-release {PREVIOUS_RELEASE}')
+    return WithVariables(build, WithDefault('OLD', built, *steps))
 
 
 def manual_page(page: str, **variables: str) -> Step:

@@ -22,6 +22,7 @@ from shorthands import (
     vm_add_on,
     vm_run,
     vm_story,
+    with_previous_release,
 )
 from steps import InTemporaryFolder, Needs, WithTestProgram
 
@@ -471,11 +472,15 @@ MANUAL = Stage(
         ),
         Part(
             'upgrade',
-            shows='upgrades with failures, with a witness, and under load from the program in OLD',
+            shows='upgrades with failures, with a witness, and under load from the previous release',
             takes=patterns('tests::server upgrade::'),
             steps=[
-                node_tests('docs::upgrade:: --test-threads=1', KONTIKI_DOCS_FULL='1'),
-                Needs(variable('OLD'), server_tests('upgrade::')),
+                # Only hosts that start with the present program are installed from packages.
+                node_tests('docs::upgrade::one_command', KONTIKI_DOCS_FULL='1', OLD=''),
+                with_previous_release(
+                    node_tests('docs::upgrade:: --test-threads=1', KONTIKI_DOCS_FULL='1'),
+                    server_tests('upgrade::'),
+                ),
             ],
         ),
     ),
@@ -632,8 +637,8 @@ VM = Stage(
         ),
         Part(
             'vm-upgrade',
-            shows='an upgrade from the program in OLD and its rollback, in IPVS mode under systemd',
-            steps=[Needs(variable('OLD'), Needs(EMULATOR, vm_story('upgrade', KONTIKI_VM_DEBIAN='13')))],
+            shows='an upgrade from the previous release and its rollback, in IPVS mode under systemd',
+            steps=[Needs(EMULATOR, with_previous_release(vm_story('upgrade', KONTIKI_VM_DEBIAN='13')))],
         ),
         Part(
             'metallb',

@@ -101,6 +101,19 @@ class WithVariables:
         run_steps(self.steps, replace(context, environment=environment))
 
 
+class WithDefault:
+    """Runs steps with a value for a variable that is unset or empty."""
+
+    def __init__(self, name: str, default: str, *steps: Step) -> None:
+        self.name = name
+        self.default = default
+        self.steps = steps
+
+    def run(self, context: Context) -> None:
+        value = context.environment.get(self.name) or context.expand(self.default)
+        run_steps(self.steps, replace(context, environment={**context.environment, self.name: value}))
+
+
 @dataclass(frozen=True)
 class Condition:
     is_met: Callable[[Context], bool]

@@ -14,7 +14,7 @@ from job import Job
 from progress import INPUTS
 from shorthands import run
 from stages import STAGES
-from steps import Command, Context, Needs, Step, StepError, WithVariables, run_steps
+from steps import Command, Context, Needs, Step, StepError, WithDefault, WithVariables, run_steps
 
 
 def transcript(*steps: Step, **variables: str) -> list[str]:
@@ -52,6 +52,13 @@ class Steps(unittest.TestCase):
         lines = transcript(WithVariables(show, NAME='inner'), show, WithVariables(show, NAME=None), NAME='outer')
 
         self.assertEqual(lines, ['inner', 'outer', 'exit code 1'])
+
+    def test_a_default_replaces_only_an_empty_variable(self) -> None:
+        show = WithDefault('NAME', '$FOLDER/built', run('printenv NAME'))
+
+        self.assertEqual(transcript(show, FOLDER='cache'), ['cache/built'])
+        self.assertEqual(transcript(show, FOLDER='cache', NAME=''), ['cache/built'])
+        self.assertEqual(transcript(show, NAME='given'), ['given'])
 
     def test_a_skip_is_recorded_and_the_part_continues(self) -> None:
         steps = [Needs(variable('OLD'), run('echo old')), run('echo next')]

@@ -1,5 +1,6 @@
-//! Servers of two versions form one cluster: they are upgraded one at a time, one goes back to the old version, and no
-//! acknowledged write is lost, and no request fails that its client repeats on the next server. `OLD` is the path of the older `kontiki`; without it the test is skipped.
+//! Servers of the previous release and of this build form one cluster: they are upgraded one at a time, one rolls back, no
+//! acknowledged write is lost, and no request fails that its client repeats on the next server. `OLD` is the path of the previous
+//! `kontiki`; without it the test is skipped.
 //!
 //! The servers are real processes on simulated hosts, see [`tests::hosts`]. A writer for each server records which
 //! writes were acknowledged.
@@ -30,8 +31,10 @@ const RETRIES_MAX: usize = 10;
 async fn two_versions_form_one_cluster() {
     let old = std::env::var_os("OLD").map(|old| std::path::absolute(old).expect("OLD is a path"));
 
-    let reason =
-        Hosts::unfit().or_else(|| old.is_none().then(|| "OLD does not name an older kontiki".into()));
+    let reason = Hosts::unfit().or_else(|| {
+        old.is_none()
+            .then(|| "OLD does not name the previous kontiki".into())
+    });
 
     if let Some(reason) = reason {
         skipped::report!("two versions form one cluster ({reason})");
@@ -48,25 +51,12 @@ async fn two_versions_form_one_cluster() {
         .unwrap_or_else(|error| panic!("{error:?}"));
 }
 
-/// The highest feature level of this version.
+/// The highest feature levels of the previous release and of this one.
+const OLD_LEVEL: u64 = 6;
 const LEVEL: u64 = 7;
 
-/// Settings with the feature level that they need.
-const LEVELED_SETTINGS: [(&str, u64); 5] = [
-    ("preview=1.37", 5),
-    ("feature-gates=HPAScaleToZero=true", 5),
-    ("feature-gates=SidecarContainers=true", 6),
-    ("feature-gates=HPAGeneration=true", 6),
-    ("ecdsa-tokens=true", 6),
-];
-
-fn can_rotate(program: &Path) -> Result<bool> {
-    Ok(std::process::Command::new(program)
-        .args(["cert", "rotate-ca", "--help"])
-        .output()?
-        .status
-        .success())
-}
+/// Upgrade from 0.5.0: a setting that waits for the commit.
+const NEW_SETTING: &str = "memory-limit=auto";
 
 async fn upgrade(versions: Versions) -> Result<()> {
     ensure!(versions.old.exists(), "{} does not exist", versions.old.display());
@@ -78,30 +68,18 @@ async fn upgrade(versions: Versions) -> Result<()> {
         start(&mut cluster, host, &versions.old).await?;
     }
 
-    // Only a version with a lower feature level prevents the commit, and is excluded by it.
-    let old_levels: Value =
-        serde_json::from_str(&run(&cluster, &versions.old, 0, "status")?.0).unwrap_or_default();
-
-    let old_level = old_levels["available"].as_u64().unwrap_or(0);
-    let is_lower = old_level != LEVEL;
+    let old_levels: Value = serde_json::from_str(&run(&cluster, &versions.old, 0, "status")?.0)?;
+    ensure!(
+        old_levels["available"] == OLD_LEVEL,
+        "OLD is not the previous release: {old_levels}"
+    );
     let writes = Writes::begin(&cluster);
 
     for host in 0..SERVERS {
-        if host == 1 && is_lower {
-            refuses_to_commit(
-                &cluster,
-                &versions.new,
-                0,
-                &format!("supports feature level {old_level}, not {LEVEL}"),
-            )?;
-        }
-
         if host == 1 {
-            refuses_later_settings(&cluster[0], &versions.new, old_level)?;
-        }
-
-        if host == 1 && !can_rotate(&versions.old)? {
-            keeps_its_authority(&cluster, &versions.new)?;
+            let reason = format!("supports feature level {OLD_LEVEL}, not {LEVEL}");
+            refuses_to_commit(&cluster, &versions.new, 0, &reason)?;
+            refuses_new_setting(&cluster[0], &versions.new)?;
         }
 
         replace(&mut cluster, host, &versions.new).await?;
@@ -111,36 +89,24 @@ async fn upgrade(versions: Versions) -> Result<()> {
 
     replace(&mut cluster, 1, &versions.old).await?;
     writes.advance().await?;
-    writes_a_backup(&cluster[0], &versions.old)?;
-    writes_a_backup(&cluster[1], &versions.new)?;
 
     writes
         .check(&cluster, 1)
         .await
         .context("after the return to the old version")?;
 
-    if is_lower {
-        let reason = format!("at {}:6444 supports feature level {old_level}", Hosts::address(1));
-        refuses_to_commit(&cluster, &versions.new, 2, &reason)?;
-    }
-
+    serves_the_preview(&cluster, &versions.new).await?;
+    let reason = format!("at {}:6444 supports feature level {OLD_LEVEL}", Hosts::address(1));
+    refuses_to_commit(&cluster, &versions.new, 2, &reason)?;
     replace(&mut cluster, 1, &versions.new).await?;
 
     cluster[2].stop()?;
-
-    if is_lower {
-        refuses_to_commit(
-            &cluster,
-            &versions.new,
-            0,
-            &format!("at {}:6444 does not answer", Hosts::address(2)),
-        )?;
-    }
-
+    let reason = format!("at {}:6444 does not answer", Hosts::address(2));
+    refuses_to_commit(&cluster, &versions.new, 0, &reason)?;
     start(&mut cluster, 2, &versions.new).await?;
 
     // All servers run the new version, but each may still go back.
-    refuses_later_settings(&cluster[1], &versions.new, old_level)?;
+    refuses_new_setting(&cluster[1], &versions.new)?;
 
     for attempt in ["the first time", "again"] {
         let (levels, code) = run(&cluster, &versions.new, 1, "commit")?;
@@ -155,13 +121,11 @@ async fn upgrade(versions: Versions) -> Result<()> {
 
     writes.advance().await?;
 
-    if is_lower {
-        excludes(&mut cluster, &versions.old, old_level).await?;
-        start(&mut cluster, 2, &versions.new).await?;
-        writes.advance().await?;
-    }
+    excludes(&mut cluster, &versions.old).await?;
+    start(&mut cluster, 2, &versions.new).await?;
+    writes.advance().await?;
 
-    serves_the_preview(&cluster, &versions.new).await?;
+    accepts(&cluster[1], &versions.new, NEW_SETTING)?;
     writes.end(&cluster).await
 }
 
@@ -239,32 +203,31 @@ fn configure(server: &ServerProcess, version: &Path, setting: &str) -> Result<Ou
     Ok(command.arg(&server.endpoint.kubeconfig).output()?)
 }
 
-/// Before the commit, a new server refuses the settings that an old one would not apply.
-fn refuses_later_settings(server: &ServerProcess, new: &Path, old_level: u64) -> Result<()> {
-    for (setting, _) in LEVELED_SETTINGS.iter().filter(|(_, level)| *level > old_level) {
-        let refused = configure(server, new, setting)?;
-        let text = String::from_utf8_lossy(&refused.stderr);
+fn accepts(server: &ServerProcess, version: &Path, setting: &str) -> Result<()> {
+    let accepted = configure(server, version, setting)?;
+    let text = String::from_utf8_lossy(&accepted.stderr);
 
-        ensure!(
-            !refused.status.success() && text.contains("kontiki upgrade commit"),
-            "{setting}: {}: {text}",
-            refused.status
-        );
-    }
+    ensure!(accepted.status.success(), "{setting}: {text}");
+    Ok(())
+}
+
+/// Before the commit, a new server refuses a setting that an old one would not apply.
+fn refuses_new_setting(server: &ServerProcess, new: &Path) -> Result<()> {
+    let refused = configure(server, new, NEW_SETTING)?;
+    let text = String::from_utf8_lossy(&refused.stderr);
+
+    ensure!(
+        !refused.status.success() && text.contains("kontiki upgrade commit"),
+        "{}: {text}",
+        refused.status
+    );
 
     Ok(())
 }
 
-/// After the commit, the settings are accepted, and the preview reaches every server.
+/// A feature of the previous release needs no commit, and reaches the servers of both versions.
 async fn serves_the_preview(cluster: &Cluster, new: &Path) -> Result<()> {
-    for (setting, _) in LEVELED_SETTINGS {
-        let accepted = configure(&cluster[1], new, setting)?;
-        ensure!(
-            accepted.status.success(),
-            "{}",
-            String::from_utf8_lossy(&accepted.stderr)
-        );
-    }
+    accepts(&cluster[0], new, "preview=1.37")?;
 
     for host in 0..SERVERS {
         until(
@@ -282,55 +245,14 @@ async fn serves_the_preview(cluster: &Cluster, new: &Path) -> Result<()> {
     Ok(())
 }
 
-/// The first server runs the new version. The others cannot trust a new authority, so that must not sign.
-fn keeps_its_authority(cluster: &Cluster, new: &Path) -> Result<()> {
-    let rotate = |flags: &[&str]| {
-        let mut command = cluster.hosts.command(0, new);
-
-        command.args([
-            "cert",
-            "rotate-ca",
-            "--server",
-            &format!("https://{}:6443", Hosts::address(0)),
-        ]);
-
-        command
-            .args(flags)
-            .arg("--data-dir")
-            .arg(&cluster[0].data)
-            .output()
-    };
-
-    let refused = rotate(&[])?;
-    let text = String::from_utf8_lossy(&refused.stderr);
-    let is_named = text.contains(&format!("at {}:6444", Hosts::address(1)));
-
-    ensure!(
-        refused.status.code() == Some(7) && is_named,
-        "{}: {text}",
-        refused.status
-    );
-
-    ensure!(
-        rotate(&["--abort"])?.status.success(),
-        "the rotation cannot be aborted"
-    );
-
-    Ok(())
-}
-
 /// After the level was raised, the old version can neither start with existing data nor join.
-async fn excludes(cluster: &mut Cluster, old: &Path, old_level: u64) -> Result<()> {
+async fn excludes(cluster: &mut Cluster, old: &Path) -> Result<()> {
     cluster[2].stop()?;
 
-    // A version without feature levels only finds a format that it does not know.
-    let of_data = if old_level == 0 {
-        "cannot open the store"
-    } else {
-        "needs a newer version"
-    };
-
-    for (host, reason) in [(2, of_data), (SERVERS, &format!("uses feature level {LEVEL}"))] {
+    for (host, reason) in [
+        (2, "needs a newer version"),
+        (SERVERS, &format!("uses feature level {LEVEL}")),
+    ] {
         let command = cluster.member(host, old);
         cluster[host].spawn(command)?;
         let server = cluster[host].process()?;

@@ -1,7 +1,5 @@
 //! `kontiki upgrade apply` and `rollback` on installed hosts, through a real SSH server on each. `KONTIKI_DOCS_FULL` selects
-//! the long story with three servers, which starts with the program in `OLD` if that is set, and one with a witness.
-
-use std::process::Command;
+//! the long story with three servers, which starts with the previous release if `OLD` names its program, and one with a witness.
 
 use anyhow::{Context as _, Result};
 use tests::cluster::cache;
@@ -11,7 +9,7 @@ use tests::local::LocalCluster;
 use super::machine::Machine;
 use super::page::CommandBlock;
 
-const HOSTS: [&str; 5] = ["first", "worker", "second", "third", "spare"];
+const HOSTS: [&str; 4] = ["first", "worker", "second", "third"];
 
 #[test]
 fn one_command_upgrades_all_hosts_and_another_goes_back() -> Result<()> {
@@ -29,7 +27,7 @@ fn one_command_upgrades_all_hosts_and_another_goes_back() -> Result<()> {
         "back",
     ];
 
-    play(&HOSTS[..4], &old(), &story)?;
+    play(&HOSTS, &old(), &story)?;
 
     play(
         &["first", "worker", "second", "witness"],
@@ -57,34 +55,20 @@ fn an_older_cluster_keeps_its_containers_writes_history_and_backups() -> Result<
         return Ok(());
     }
 
-    if is_early()? {
-        let story = "fill install_databases back_up start_load forward intact backward intact forward intact \
-            commit switch_on recall restore_cluster";
-
-        return play(&HOSTS, &old(), &story.split(' ').collect::<Vec<_>>());
-    }
-
     play_with_volumes("third")
 }
 
 #[test]
 fn two_older_servers_and_a_witness_keep_the_same() -> Result<()> {
-    if old().is_empty() || is_early()? {
-        skipped::report!(
-            "OLD {}",
-            if old().is_empty() {
-                "is not set"
-            } else {
-                "has no witnesses"
-            }
-        );
-
+    if old().is_empty() {
+        skipped::report!("OLD is not set");
         return Ok(());
     }
 
     play_with_volumes("witness")
 }
 
+/// Upgrade from 0.5.0: some defaults change.
 #[test]
 fn an_older_cluster_keeps_its_tokens_and_its_shared_hosts() -> Result<()> {
     if old().is_empty() {
@@ -104,7 +88,7 @@ fn an_older_cluster_keeps_its_tokens_and_its_shared_hosts() -> Result<()> {
     play(&HOSTS[..2], &old(), &story)
 }
 
-/// The story for a version that has pushed images, and that moves and backs up volumes.
+/// The story with pushed images, and with moves and backups of volumes.
 fn play_with_volumes(third_voter: &'static str) -> Result<()> {
     let story = "start_bucket fill install_databases install_writer back_up start_load \
         begin_move forward_servers end_move begin_move forward repeat_move intact \
@@ -114,19 +98,6 @@ fn play_with_volumes(third_voter: &'static str) -> Result<()> {
 
     let hosts = ["first", "worker", "second", third_voter, "spare", "fresh"];
     play(&hosts, &old(), &story.split(' ').collect::<Vec<_>>())
-}
-
-/// Whether `OLD` is earlier than 0.3.0.
-fn is_early() -> Result<bool> {
-    let version = String::from_utf8(
-        Command::new(old())
-            .arg("--version")
-            .output()
-            .context("OLD")?
-            .stdout,
-    )?;
-
-    Ok(version.contains(" 0.1.") || version.contains(" 0.2."))
 }
 
 fn old() -> String {

@@ -10,17 +10,11 @@ ssh="ssh -F $shared/ssh_config"
 # The hosts that a package installs, unless they start with the program in OLD.
 declare -A formats=([worker]=deb [second]=rpm)
 [ -z "$old" ] || formats=()
-# A server without a node had only its number in early versions.
-first=first
-[ -z "$old" ] || first='@(first|1)'
 declare -A addresses=([first]=10.0.0.11 [worker]=10.0.0.12 [second]=10.0.0.13 [third]=10.0.0.14 [spare]=10.0.0.15)
 addresses+=([witness]=${addresses[third]} [fresh]=10.0.0.16 [alone]=${addresses[first]})
 # The hosts of the long stories. Each machine has a folder with its name.
 hosts=(first worker second third spare) servers=(first second third) nodes=(worker second third spare)
 [ ! -d "$shared/witness" ] || hosts=(first worker second witness spare) servers=(first second) nodes=(worker second spare)
-# Versions before 0.3.0 have no pushed images, backups of volumes or witnesses.
-early=
-[[ -z $old || $("$old" --version) != *' 0.'[12].* ]] || early=yes
 # The service of a machine has the environment of its caller, so SSH sets these too.
 credentials=(AWS_ACCESS_KEY_ID=kontiki AWS_SECRET_ACCESS_KEY=not-a-secret AWS_REGION=test AWS_ENDPOINT=http://10.0.0.11:8333 AWS_ALLOW_HTTP=true)
 export "${credentials[@]}"
@@ -108,12 +102,6 @@ END
 prepare() {
     local join=(--join https://10.0.0.11:6443 --no-check --token-file)
     local image=(--namespace k8s.io images import "$KONTIKI_CACHE/images/busybox.tar") own=/run/kontiki-containerd/containerd.sock
-    # Early versions neither prepare their host nor run a containerd of their own.
-    if [ -n "$early" ]; then
-        sysctl -q -w net.ipv4.ip_forward=1
-        systemctl start containerd
-        eventually ctr "${image[@]}"
-    fi
     local format=${formats[$(hostname)]:-} installer=$shared/old/kontiki installed=$program
     if [ -n "$format" ]; then
         install_package "$format"
@@ -132,7 +120,7 @@ prepare() {
             [ "$(hostname)" = first ] || node=()
             "$shared/old/kontiki" install server "${node[@]}" --no-check
             cp /var/lib/kontiki/server/*-token "$shared"
-            [ -n "$early" ] || "$shared/old/kontiki" token create --role witness >"$shared/witness-token"
+            "$shared/old/kontiki" token create --role witness >"$shared/witness-token"
             ;;
         worker | spare)
             "$installer" install agent "${join[@]}" "$shared/agent-token"
@@ -146,17 +134,14 @@ prepare() {
 }
 
 start_pod() {
-    local image=(--image=registry.k8s.io/pause:3.10)
-    # The containerd of the host has another pause image.
-    [ -z "$old" ] || image=(--image=busybox:1.36 -- sleep 9999)
-    kubectl run lasting --overrides='{"spec": {"nodeName": "worker"}}' "${image[@]}"
+    kubectl run lasting --overrides='{"spec": {"nodeName": "worker"}}' --image=registry.k8s.io/pause:3.10
     kubectl wait --for=condition=Ready pod/lasting --timeout=120s
     container >"$shared/container"
 }
 
 short() {
-    gives 7 "server $first cannot roll back" rollback
-    gives 0 "backup * written*server $first upgraded*node worker upgraded*2 of 2 hosts" apply "$shared/release"
+    gives 7 "server first cannot roll back" rollback
+    gives 0 "backup * written*server first upgraded*node worker upgraded*2 of 2 hosts" apply "$shared/release"
     run new first worker
     recorded 2.0.0 worker
 }
@@ -184,7 +169,7 @@ refusals() {
     gives 7 'server third' apply "$shared/release"
     on third $program install server --no-check
     PATIENCE=300 eventually kontiki upgrade plan
-    gives 0 "1  server second*2  server third*3  server $first*4  node worker" apply "$shared/release" --dry-run
+    gives 0 "1  server second*2  server third*3  server first*4  node worker" apply "$shared/release" --dry-run
     on second test ! -e /usr/local/lib/kontiki-upgrade
 }
 
@@ -215,12 +200,10 @@ resumption() {
     until on third cmp -s $program "$shared/new/kontiki"; do kill -0 $!; done
     kill -KILL -- -$!
     python3 -m http.server --bind 127.0.0.1 --directory "$shared" 8000 >/dev/null 2>&1 &
-    local url=http://127.0.0.1:8000/release sum access=(--kubeconfig "$KUBECONFIG")
-    # Early versions accept no kubeconfig for this command.
-    [ -z "$old" ] || access=()
+    local url=http://127.0.0.1:8000/release sum
     sum=$(curl -fsS --retry 20 --retry-delay 1 --retry-connrefused $url/SHA256SUMS | sha256sum)
     gives 9 'cannot download*404' apply $url/none --sha256 "${sum%% *}"
-    gives 0 "server $first upgraded*node worker upgraded*4 of 4 hosts" apply $url --sha256 "${sum%% *}" "${access[@]}"
+    gives 0 "server first upgraded*node worker upgraded*4 of 4 hosts" apply $url --sha256 "${sum%% *}" --kubeconfig "$KUBECONFIG"
     run new first second third worker
     recorded 2.0.0 second
     recorded 2.0.0 worker
@@ -238,7 +221,7 @@ back() {
     gives 5 "a restore or an undelete has not ended*$journal" rollback --timeout 5s
     kubectl -n kube-system delete configmap $journal
 
-    gives 0 "node worker rolled back*server $first rolled back*hosts run their previous program" rollback
+    gives 0 "node worker rolled back*server first rolled back*hosts run their previous program" rollback
     run old first worker ${KONTIKI_DOCS_FULL:+second third}
     [ "$(container)" = "$(cat "$shared/container")" ]
     recorded 1.0.0 worker

@@ -52,7 +52,6 @@ END
     PATIENCE=200 eventually all_clients_work
 }
 
-# Version 0.4.0 leaves nothing behind that bridges its own restart, so a story that begins with OLD only reports.
 count_failures() {
     # A request that still waits is not in the log.
     eventually all_clients_work
@@ -60,7 +59,7 @@ count_failures() {
     awk '$2 ~ /^(ok|failed)$/ {all[$1]++; failed[$1] += $2 == "failed"; if ($4 - $3 > slowest[$1]) slowest[$1] = $4 - $3}
         END {for (way in all) printf "%s: %d of %d requests failed, the slowest took %.2f s\n", way, failed[way], all[way], slowest[way]}' \
         /run/clients | sort | tee "$shared/clients"
-    [ -n "$old" ] || [ "$(grep -c ': 0 of' "$shared/clients")" = 3 ] || { grep -v ' ok ' /run/clients && false; }
+    [ "$(grep -c ': 0 of' "$shared/clients")" = 3 ] || { grep -v ' ok ' /run/clients && false; }
 }
 
 three_servers() {

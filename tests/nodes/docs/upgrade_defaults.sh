@@ -1,5 +1,5 @@
 #!/bin/bash
-# The parts of upgrade.sh in which a cluster of the program in OLD depends on defaults that this version no longer has.
+# Upgrade from 0.5.0: the parts of upgrade.sh in which a cluster of the program in OLD depends on defaults that this version no longer has.
 # shellcheck disable=SC2154
 tenants=(shop guest)
 

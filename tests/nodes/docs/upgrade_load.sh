@@ -1,8 +1,7 @@
 #!/bin/bash
 # The parts of upgrade.sh in which five hosts leave the program in OLD under load, return to it, and leave it for good.
 # shellcheck disable=SC2154
-backups=/var/backups/kontiki manual=/var/backups/old
-[ -n "$early" ] || backups=s3://backups/scheduled manual=s3://backups/manual
+backups=s3://backups/scheduled manual=s3://backups/manual
 mapfile -t pages < <(printf 'pod/web-%s\n' "${!nodes[@]}")
 
 containers() {
@@ -17,7 +16,7 @@ page() { [ "$(curl -fs -m 3 -H 'Host: shop.example' "http://$1/")" = written-onc
 . tests/nodes/docs/upgrade_database.sh
 . tests/nodes/docs/upgrade_volumes.sh
 
-# Each node gets a pod that serves a file of its claim. It runs as root, because early versions let only root write there.
+# Each node gets a pod that serves a file of its claim.
 fill() {
     kubectl create namespace load
     kubectl create secret generic word --from-literal=word=secret
@@ -111,7 +110,7 @@ intact() {
     done
     diff /dev/null "$shared/failed"
     has_rows
-    [ -n "$early" ] || shows '*changes are archived to s3://*exit code 0' with_exit_code $program status
+    shows '*changes are archived to s3://*exit code 0' with_exit_code $program status
     $program get configmap/versions --at "rev:$(<"$shared/revision")" -o yaml | grep 'value: first'
     echo "$(wc -l </run/written) writes, $(wc -l <"$shared/visits") rounds of requests to all nodes"
 }
@@ -127,12 +126,8 @@ backward() {
 }
 
 commit() {
-    local before
-    before=$(kontiki upgrade status)
-    features_wait
     kontiki upgrade commit
-    # Only a commit that raises the feature level closes the way back.
-    [ "$(kontiki upgrade status)" = "$before" ] || gives 7 'the upgrade is committed' rollback
+    gives 7 'the upgrade is committed' rollback
     intact
     touch "$shared/stop"
     eventually test -e "$shared/inserted"
@@ -148,13 +143,4 @@ recall() {
     kubectl delete pods -l app=web --timeout=100s
     eventually kubectl wait --for=condition=Ready "${pages[@]}"
     for pod in "${pages[@]}"; do [ "$(kubectl exec "$pod" -- cat /data/index.html)" = written-once ]; done
-}
-
-restore_cluster() {
-    for host in "${hosts[@]}"; do on "$host" systemctl stop kontiki; done
-    mv /var/lib/kontiki/server /var/lib/kontiki/lost
-    kontiki restore --cluster --from $manual --keys "$shared/keys.json" --at latest
-    systemctl start kontiki
-    eventually value "$(printf secret | base64)" secret/word
-    value kept configmap/deleted
 }

@@ -1,5 +1,5 @@
 #!/bin/bash
-# The parts of upgrade_load.sh for an old version that has pushed images, moves, and backups of volumes in a bucket.
+# The parts of upgrade_load.sh with pushed images, moves, and backups of volumes in a bucket.
 # shellcheck disable=SC2154
 
 load() { kubectl -n load "$@"; }
@@ -148,7 +148,7 @@ restore_volume() {
     has_rows
 }
 
-# Only the bucket and the keys are left. Backups of 0.3.0 have no pushed images.
+# Only the bucket and the keys are left.
 restore_on_fresh_host() {
     local node host
     for host in "${hosts[@]}"; do on "$host" systemctl stop kontiki; done

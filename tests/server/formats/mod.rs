@@ -150,6 +150,10 @@ async fn opens(archive: &Path) -> Result<usize> {
         .await
         .with_context(|| server.log())?;
 
+    excludes_its_release(&server)
+        .await
+        .with_context(|| server.log())?;
+
     // The later ones were founded with short tokens.
     let extends_tokens = archive.ends_with("1.tar.gz");
 
@@ -171,6 +175,14 @@ async fn compare_all(server: &ServerProcess, recorded: &BTreeMap<Kind, Objects>)
     }
 
     Ok(recorded.values().map(BTreeMap::len).sum())
+}
+
+/// Older data gets the feature level of the previous release at the start. Only a commit raises it further.
+async fn excludes_its_release(server: &ServerProcess) -> Result<()> {
+    let levels = get(&mut server.api().await?, "/kontiki/v1/feature-level").await?;
+
+    ensure!(levels["used"] == 6, "{levels}");
+    Ok(())
 }
 
 /// The pods of an earlier version have its defaults for tokens, which become ordinary settings.
