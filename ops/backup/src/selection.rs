@@ -65,7 +65,7 @@ pub struct RestoredClaim {
     /// The other claims of its pods at that time. These pods may not exist again yet.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub partners: Vec<String>,
-    /// Its data, as far as that is decided without the backups. Servers of earlier versions decide nothing.
+    /// Its data, as far as that is decided without the backups.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub data: Option<DataChoice>,
 }

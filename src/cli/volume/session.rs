@@ -72,7 +72,7 @@ impl<'a> VolumeSession<'a> {
         }
     }
 
-    /// Refuses a cluster of an earlier version, which would never answer a record.
+    /// Refuses a cluster in which no node runs Kontiki's agent.
     pub(in crate::cli) async fn begin(
         connection: &'a ConnectionFlags,
         progress: &'a ProgressReporter,
@@ -88,7 +88,7 @@ impl<'a> VolumeSession<'a> {
         {
             return Err(
                 Failure::new(FailureCode::Skew, "no node of the cluster can copy volumes")
-                    .fix("upgrade the servers and the agents, or add a node"),
+                    .fix("add a node that runs the agent of Kontiki"),
             );
         }
 

@@ -94,7 +94,7 @@ impl SelectionPlan {
         self.is_undo = plan.is_undo;
         self.report_volumes(namespace, sources.moment, states);
 
-        // An earlier command would restore the data of these claims.
+        // The listed claims get their data back, so a restore of only the objects lists none.
         self.claims.retain(|_| selection.with_data);
 
         for (index, image) in plan.images.iter().enumerate() {

@@ -71,7 +71,7 @@ async fn agents(api: &controller_runtime::Client) -> Result<Vec<String>, kube::E
         .collect())
 }
 
-/// Returns the name if the node has to be called again. A deleted node, and an agent of an earlier version, answer 404.
+/// Returns the name if the node has to be called again. For a deleted node, the answer is 404.
 async fn call(client: kube::Client, name: String, address: SocketAddr) -> Option<String> {
     let request = http::Request::post(format!("/api/v1/nodes/{name}/proxy/kontiki/server"));
     let request = request.body(address.to_string().into_bytes()).ok()?;

@@ -140,7 +140,7 @@ fn new_witnesses(store: &Store) -> Map {
         .collect()
 }
 
-/// The names and addresses of all servers. Those of an older version publish only their address, as an endpoint.
+/// The names and addresses of all servers. One that has not published its names yet is known by its endpoint.
 pub(super) async fn names(client: &Client) -> Result<Vec<String>, kube::Error> {
     let published: ConfigMap = or_empty(
         client

@@ -53,13 +53,13 @@ pub struct ListedMember {
     pub address: String,
     /// Whether the member leads, votes or only receives the log.
     pub role: MemberRole,
-    /// Whether it is a witness. That is no value of `role`, so that earlier versions can read the list.
+    /// Whether it is a witness. A witness also has one of the roles.
     #[serde(default, rename = "witness", skip_serializing_if = "std::ops::Not::not")]
     pub is_witness: bool,
     /// Seconds since the server last answered the asked one. Absent for the asked server itself, and for a server that
     /// has not answered since the asked one started.
     pub silent_seconds: Option<u64>,
-    /// Whether the server answers the asked one. Absent in answers of older versions.
+    /// Whether the server answers the asked one. Absent if it was not asked.
     pub reachable: Option<bool>,
     /// Number of log entries that the server lacks compared with the reachable one that has most.
     pub behind: Option<u64>,
@@ -67,7 +67,7 @@ pub struct ListedMember {
     pub version: Option<String>,
     /// Milliseconds that its clock is ahead of the asked server's, under the same condition.
     pub skew_ms: Option<i64>,
-    /// Why it does not receive the log although it answers. Older versions do not tell that.
+    /// Why it does not receive the log although it answers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fault: Option<ReplicationFault>,
 }
