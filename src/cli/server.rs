@@ -65,7 +65,7 @@ pub(super) struct ServerArgs {
     /// /run/containerd/containerd.sock.
     #[arg(long, default_value = own_runtime::default_socket(), hide_default_value = true)]
     runtime_endpoint: PathBuf,
-    /// How Services are implemented on this node: ipvs, nftables, or auto for IPVS if the kernel supports it.
+    /// How Services are implemented on this node: ipvs, nftables, or auto for IPVS if the kernel supports it and --cni is not none.
     #[arg(long, default_value_t = ProxyMode::Auto, value_name = "MODE")]
     proxy_mode: ProxyMode,
     /// File to write the administrator's kubeconfig to.
