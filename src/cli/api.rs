@@ -54,20 +54,6 @@ impl UserClient {
         Self(remote)
     }
 
-    /// The health of the cluster as the server sees it, also without a quorum.
-    pub(super) async fn status(&self) -> Result<Value, Failure> {
-        self.get("/kontiki/v1/status", &[]).await.map_err(|failure| {
-            match failure.code() == FailureCode::NotFound as u8 {
-                true => Failure::new(
-                    FailureCode::NotFound,
-                    format!("{} is not a Kontiki server", self.server()),
-                )
-                .fix("select another cluster with --local, --context or --kubeconfig"),
-                false => failure,
-            }
-        })
-    }
-
     pub(super) fn server(&self) -> &str {
         self.0.server()
     }
@@ -204,13 +190,14 @@ impl UserClient {
             .get("/kontiki/v1/changes", &[("limit", "1"), ("from", "latest")])
             .await;
 
-        asked
-            .map(drop)
-            .map_err(|failure| match failure.code() == FailureCode::NotFound as u8 {
-                true => Failure::new(FailureCode::Skew, format!("{} keeps no history", self.server()))
-                    .fix("select a cluster of Kontiki with --local, --context or --kubeconfig"),
-                false => failure,
-            })
+        match asked {
+            Err(failure) if failure.is(FailureCode::NotFound) => {
+                let what = format!("{} keeps no history", self.server());
+                let fix = "select a cluster of Kontiki with --local, --context or --kubeconfig";
+                Err(Failure::new(FailureCode::Skew, what).fix(fix))
+            }
+            asked => asked.map(drop),
+        }
     }
 
     /// All resources that can be listed, in the order of their priority.
@@ -267,7 +254,7 @@ fn warned((warnings, body): (Vec<String>, Vec<u8>)) -> Vec<u8> {
 
 fn refusal(code: u16, body: &[u8]) -> Failure {
     let text = String::from_utf8_lossy(body);
-    let status = apiserver::documents(&String::from_utf8_lossy(body)).unwrap_or_default();
+    let status = apiserver::documents(&text).unwrap_or_default();
 
     let message = status
         .first()

@@ -217,7 +217,7 @@ async fn stored_uid(
     let name = str_at(object, "metadata.name");
 
     match api.quietly(&format!("{path}/{name}"), &[], JSON).await {
-        Err(failure) if failure.code() == FailureCode::NotFound as u8 => Ok(None),
+        Err(failure) if failure.is(FailureCode::NotFound) => Ok(None),
         found => Ok(Some(found?["metadata"]["uid"].take())),
     }
 }

@@ -73,7 +73,9 @@ impl CertVerb {
 /// The certificates in JSON. Those of a local cluster name their host.
 fn list(connection: &ConnectionFlags) -> Result<Value, Failure> {
     let Some(hosts) = connection.host_dirs()? else {
-        return Ok(json!(items(&run(connection.api()?.status())?["certificates"])));
+        return Ok(json!(items(
+            &run(connection.members()?.status())?["certificates"]
+        )));
     };
 
     let mut all = Vec::new();

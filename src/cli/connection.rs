@@ -10,7 +10,7 @@ use std::sync::OnceLock;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use clap::Args;
-use command::failure::{Failure, FailureCode, FailureContext as _};
+use command::failure::{Failure, FailureCode};
 use command::process::run;
 use kontiki_cluster::administration::read_key;
 use kontiki_cluster::config::own_url;
@@ -27,7 +27,7 @@ use rustls::pki_types::pem::PemObject as _;
 use values::command_line;
 use values::shell::CommandLine;
 
-use super::api::UserClient;
+use super::api::{UserClient, administrator};
 
 /// The kubeconfig of an installed server.
 const INSTALLED: &str = "/etc/kontiki/kubeconfig";
@@ -194,7 +194,7 @@ impl ConnectionFlags {
         self.location()?.connect().map(UserClient::of)
     }
 
-    /// The requests about servers, backups and keys. With the files of a server they show the join token, which works also when
+    /// The requests about the status, servers, backups and keys. With the files of a server they show the join token, which works also when
     /// the administrator has lost the access to the API.
     pub(super) fn members(&self) -> Result<AdminClient, Failure> {
         let location = self.location()?;
@@ -431,15 +431,7 @@ impl ClusterLocation {
         }
 
         match self {
-            Self::Host { url, data_dir } => {
-                let read = |name| read_key(&data_dir.join("server"), name);
-                let certificate = read("pki/admin.crt")?;
-                let key = read("pki/admin.key")?;
-                let authority = read("pki/ca.crt")?;
-
-                KubeconfigClient::with_keys(url, [&authority, &certificate, &key])
-                    .step("cannot use the keys of the administrator")
-            }
+            Self::Host { url, data_dir } => administrator(url, data_dir),
             Self::Local(local) => {
                 KubeconfigClient::read(&[local.kubeconfig()], KubeconfigOverrides::default())
             }

@@ -147,7 +147,7 @@ async fn documents(api: &UserClient, namespaces: BTreeSet<String>) -> Result<Str
             .quietly(&format!("/api/v1/namespaces/{namespace}"), &[], super::api::JSON)
             .await;
 
-        let is_missing = |failure: &Failure| failure.code() == FailureCode::NotFound as u8;
+        let is_missing = |failure: &Failure| failure.is(FailureCode::NotFound);
 
         objects.push(found.map_err(|failure| match is_missing(&failure) {
             true => failure.fix("list them with: kubectl get namespaces"),

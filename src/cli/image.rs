@@ -167,7 +167,7 @@ impl ImagePushArgs {
             // An export can take minutes, so a cluster that cannot take images is noticed first. A user may push
             // without the permission to list.
             if let Err(failure) = scope.list(&scope.namespace).await
-                && failure.code() != FailureCode::Permission as u8
+                && !failure.is(FailureCode::Permission)
             {
                 return Err(scope.with_fix_for_namespace(failure));
             }
@@ -330,7 +330,7 @@ impl PushedImagesClient {
 
     async fn list(&self, namespace: &str) -> Result<Vec<u8>, Failure> {
         let listed = self.api.send(PATH, &[("namespace", namespace)], JSON, None).await;
-        let is_not_found = |failure: &Failure| failure.code() == FailureCode::NotFound as u8;
+        let is_not_found = |failure: &Failure| failure.is(FailureCode::NotFound);
 
         // Without a namespace, only the endpoint can be missing.
         if listed.as_ref().is_err_and(is_not_found)
@@ -349,7 +349,7 @@ impl PushedImagesClient {
 
     /// A list of images is not found only if its namespace is missing.
     fn with_fix_for_namespace(&self, failure: Failure) -> Failure {
-        if failure.code() != FailureCode::NotFound as u8 {
+        if !failure.is(FailureCode::NotFound) {
             return failure;
         }
 
@@ -379,7 +379,7 @@ impl PushedImagesClient {
 
             match answer.map_err(silent)? {
                 Ok(image) => removed.push(parse(&image)?),
-                Err(failure) if failure.code() == FailureCode::NotFound as u8 => {
+                Err(failure) if failure.is(FailureCode::NotFound) => {
                     if let Some(earlier) = missing.replace(failure) {
                         warn(&earlier.summary());
                     }
@@ -391,7 +391,7 @@ impl PushedImagesClient {
         let Some(missing) = missing else { return Ok(()) };
 
         match self.list(&self.namespace).await {
-            Err(skew) if skew.code() == FailureCode::Skew as u8 => Err(skew),
+            Err(skew) if skew.is(FailureCode::Skew) => Err(skew),
             _ => Err(missing
                 .or_fix("see `kontiki image list`; an image for all namespaces needs --all-namespaces")),
         }

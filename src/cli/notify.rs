@@ -81,7 +81,7 @@ async fn test(api: &UserClient) -> Result<Vec<ReceiverTestResult>, Failure> {
     let path = format!("/api/v1/namespaces/kube-system/configmaps/{NAME}");
 
     let verb = match api.get(&path, &[]).await {
-        Err(failure) if failure.code() == FailureCode::NotFound as u8 => "create",
+        Err(failure) if failure.is(FailureCode::NotFound) => "create",
         found => found.map(|_| "update")?,
     };
 

@@ -49,15 +49,14 @@ impl RevertArgs {
                 self.api.flags()
             );
 
-            api.get(&object.path(), &[]).await.map_err(|failure| {
-                match failure.code() == FailureCode::NotFound as u8 {
-                    true => failure.fix(format!(
-                        "if it was deleted: {}",
-                        command_line!("kontiki undelete {} --at {}", arguments, to)
-                    )),
-                    false => failure,
+            match api.get(&object.path(), &[]).await {
+                Err(failure) if failure.is(FailureCode::NotFound) => {
+                    let undelete = command_line!("kontiki undelete {} --at {}", arguments, to);
+                    return Err(failure.fix(format!("if it was deleted: {undelete}")));
                 }
-            })?;
+                Err(failure) => return Err(failure),
+                Ok(_) => {}
+            }
 
             let from = self.from.map(|from| from.to_string()).unwrap_or_default();
 

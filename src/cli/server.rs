@@ -4,7 +4,7 @@ use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr, TcpListener};
 use std::path::PathBuf;
 
-use clap::{Args, Command};
+use clap::Args;
 use command::failure::{Failure, FailureCode, FailureContext};
 use command::output::answer;
 use command::process::{run, signals};
@@ -291,7 +291,7 @@ impl ServerArgs {
 
 /// Adds a next step to a failure of a server or an agent that has none of its own.
 pub(super) fn with_fix(failure: Failure) -> Failure {
-    let fix = match failure.code() == FailureCode::Usage as u8 {
+    let fix = match failure.is(FailureCode::Usage) {
         true => "correct the flag or the file that is named above; --help describes each flag",
         false => "remove the cause above and start again; `kontiki check` tests this host",
     };
@@ -324,11 +324,6 @@ fn prepare_vip(vip: IpAddr, bound: ListenScope, addresses: &ServerAddresses) -> 
             .why(error)
             .fix("pass an address in the network of the servers that no host has"),
     })
-}
-
-/// The part of the command line that describes `kontiki server`.
-pub(super) fn command(root: &Command) -> &Command {
-    root.find_subcommand("server").expect("the command exists")
 }
 
 /// Listens on a port. `flag` selects another one, if the port can be chosen.

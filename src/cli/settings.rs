@@ -140,7 +140,7 @@ pub(super) async fn stored(api: &UserClient) -> Result<(&'static str, Value), Fa
         )
         .await
     {
-        Err(failure) if failure.code() == FailureCode::NotFound as u8 => {
+        Err(failure) if failure.is(FailureCode::NotFound) => {
             let metadata = json!({"namespace": "kube-system", "name": SETTINGS_NAME});
 
             Ok((

@@ -55,15 +55,8 @@ impl StatusArgs {
     pub(super) fn run(mut self) -> Result<(), Failure> {
         self.connection = self.connection.reading();
 
-        let mut json = run(async {
-            // The join token works also when the administrator has lost the access to the API.
-            if self.connection.is_on_server()? {
-                return self.connection.members()?.status().await;
-            }
-
-            self.connection.api()?.status().await
-        })
-        .map_err(|failure| self.connection.missing_disk().unwrap_or(failure))?;
+        let mut json = run(async { self.connection.members()?.status().await })
+            .map_err(|failure| self.connection.missing_disk().unwrap_or(failure))?;
 
         for finding in json
             .get_mut("findings")

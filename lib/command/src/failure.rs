@@ -107,6 +107,11 @@ impl Failure {
         self.fix.as_deref()
     }
 
+    /// Whether the failure has this cause.
+    pub fn is(&self, code: FailureCode) -> bool {
+        self.code == code
+    }
+
     /// The process's exit code.
     pub fn code(&self) -> u8 {
         self.code as u8

@@ -138,7 +138,7 @@ pub(crate) fn drop_in(folder: &Path) -> String {
     )
 }
 
-/// Follows a changed data directory, and gives the file to installations of earlier versions.
+/// Follows a changed data directory, and writes the file again if it is missing.
 fn refresh_drop_in(folder: &Path) {
     let text = drop_in(folder);
 

@@ -66,7 +66,7 @@ impl StateArgs {
                         .map(|state| text(&state["name"]))
                         .collect();
 
-                    match failure.code() == FailureCode::NotFound as u8 {
+                    match failure.is(FailureCode::NotFound) {
                         true => failure.fix(format!("name one of these: {}", names.join(", "))),
                         false => failure,
                     }
@@ -100,8 +100,9 @@ pub(super) fn list(api: &ApiFlags) -> Result<(), Failure> {
 }
 
 async fn states(api: &UserClient) -> Result<Value, Failure> {
-    api.get(&format!("{PATH}/states"), &[]).await.map_err(|failure| {
-        match failure.code() == FailureCode::NotFound as u8 {
+    api.get(&format!("{PATH}/states"), &[])
+        .await
+        .map_err(|failure| match failure.is(FailureCode::NotFound) {
             true => Failure::new(
                 FailureCode::Usage,
                 format!("{} cannot save its state or return to one", api.server()),
@@ -109,6 +110,5 @@ async fn states(api: &UserClient) -> Result<Value, Failure> {
             .why("only `kontiki dev` can")
             .fix("set KUBECONFIG to the file that `kontiki dev` has printed"),
             false => failure,
-        }
-    })
+        })
 }

@@ -192,15 +192,16 @@ impl UpgradeApplyArgs {
 }
 
 pub(super) fn roll_back(flags: &FleetFlags, progress: &ProgressReporter) -> Result<(), Failure> {
-    let level = flags.feature_level().map_err(|failure| {
-        match failure.code() == FailureCode::Unavailable as u8 {
+    let level =
+        flags.feature_level().map_err(|failure| {
+            match failure.is(FailureCode::Unavailable) {
         true => failure.fix(format!(
             "if no server works, run on each: sudo {UPGRADE_DIR}/previous/kontiki install server; if that \
              directory has a package, install it instead"
         )),
         false => failure,
     }
-    })?;
+        })?;
 
     let mut fleet = flags.reach(progress)?;
 

@@ -263,7 +263,7 @@ impl<'a> ClaimRow<'a> {
 /// A list; null if the user may not read it.
 async fn permitted(api: &UserClient, path: &str, query: &[(&str, &str)]) -> Result<Value, Failure> {
     match api.quietly(path, query, JSON).await {
-        Err(failure) if failure.code() == FailureCode::Permission as u8 => Ok(Value::Null),
+        Err(failure) if failure.is(FailureCode::Permission) => Ok(Value::Null),
         answer => answer,
     }
 }
