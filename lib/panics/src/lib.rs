@@ -259,7 +259,7 @@ mod tests {
             );
 
             tokens.push(attempt.clone());
-            let state = Mutex::new(0);
+            let state = std::sync::Mutex::new(0);
             let is_first = tokens.len() == 1;
 
             async move {
