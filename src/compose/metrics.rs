@@ -1,4 +1,4 @@
-//! The metrics of the components that run beside the API server. It serves them, one page for each component.
+//! The metrics of the components that run beside the API server. It serves them, each component on its own.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ pub(super) struct MetricsByComponent {
 }
 
 impl MetricsByComponent {
-    /// The pages of the components. Some of them exist only on a worker node.
+    /// Writes the metrics of a component. Some components exist only on a worker node.
     pub(super) fn pages(&self, is_worker: bool) -> ComponentMetrics {
         let metrics = self.clone();
 

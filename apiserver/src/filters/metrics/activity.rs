@@ -4,10 +4,11 @@ use crate::filters::bodies::UnwrittenBytes;
 use foldhash::fast::RandomState;
 use jiff::Timestamp;
 use json_tree::json;
+use parking_lot::Mutex;
 use schema::Tree;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use values::metrics::Scrape;
 
@@ -67,14 +68,10 @@ pub(crate) enum WatchEndReason {
     Compacted,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().expect("no panic while the lock is held")
-}
-
 impl ActivityTracker {
     pub(crate) fn client(&self, user: &str, agent: &str) -> Arc<ClientActivity> {
         let agent = &agent[..agent.floor_char_boundary(AGENT_CHARS_MAX)];
-        let mut clients = lock(&self.clients);
+        let mut clients = self.clients.lock();
 
         if let Some(known) = clients
             .get(user)
@@ -106,7 +103,7 @@ impl ActivityTracker {
     }
 
     pub(crate) fn written(&self, resource: &Arc<str>, manager: &str) {
-        let mut writes = lock(&self.writes);
+        let mut writes = self.writes.lock();
         let managers = writes.entry(resource.clone()).or_default();
 
         match managers.get_mut(manager) {
@@ -128,14 +125,16 @@ impl ActivityTracker {
 
     /// Forgets the writes of all other resources.
     pub(super) fn retain_resources(&self, served: &HashSet<&str>) {
-        lock(&self.writes).retain(|resource, _| served.contains(&**resource));
+        self.writes
+            .lock()
+            .retain(|resource, _| served.contains(&**resource));
     }
 
     /// Reports a watch until the result is dropped.
     pub(crate) fn watching(&self, watch: WatchActivity) -> Arc<WatchActivity> {
         watch.client.watches.fetch_add(1, Relaxed);
         let watch = Arc::new(watch);
-        let mut watches = lock(&self.watches);
+        let mut watches = self.watches.lock();
 
         // Ended watches are removed when the list would have to grow, which keeps the cost per watch constant.
         if watches.len() == watches.capacity() {
@@ -155,7 +154,7 @@ impl ActivityTracker {
 
     /// The most expensive clients, the watches that are furthest behind, and the writers.
     pub(crate) fn report(&self, now: Timestamp) -> Tree {
-        let mut clients: Vec<Arc<ClientActivity>> = lock(&self.clients).values().flatten().cloned().collect();
+        let mut clients: Vec<Arc<ClientActivity>> = self.clients.lock().values().flatten().cloned().collect();
         clients.sort_by_cached_key(|client| std::cmp::Reverse(client.micros.load(Relaxed)));
         let mut watches = self.open_watches();
 
@@ -212,13 +211,13 @@ impl ActivityTracker {
     }
 
     fn open_watches(&self) -> Vec<Arc<WatchActivity>> {
-        lock(&self.watches).iter().filter_map(Weak::upgrade).collect()
+        self.watches.lock().iter().filter_map(Weak::upgrade).collect()
     }
 
     fn writes(&self) -> Vec<(Arc<str>, String, u64)> {
         let mut all = Vec::new();
 
-        for (resource, managers) in &*lock(&self.writes) {
+        for (resource, managers) in &*self.writes.lock() {
             all.extend(
                 managers
                     .iter()
@@ -297,8 +296,8 @@ mod tests {
             activity.written(&resource, &format!("\"{number}\n"));
         }
 
-        assert_eq!(lock(&activity.clients).len(), USERS_MAX);
-        assert_eq!(lock(&activity.clients)["busy"].len(), PROGRAMS_MAX);
+        assert_eq!(activity.clients.lock().len(), USERS_MAX);
+        assert_eq!(activity.clients.lock()["busy"].len(), PROGRAMS_MAX);
 
         assert_eq!(
             activity.report(Timestamp::UNIX_EPOCH)["clients"][0]["agent"],

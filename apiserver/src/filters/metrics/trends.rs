@@ -1,10 +1,10 @@
 //! The last hour of this server and of the nodes, for the graphs of the web page. It is kept in memory only.
 
 use json_tree::json;
+use parking_lot::Mutex;
 use schema::Tree;
 use serde::Serialize;
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 use values::metrics::{Histogram, LocalHistogram, new_histogram, quantile};
 
@@ -62,16 +62,16 @@ pub(crate) struct RequestTotals {
 
 impl UsageTrends {
     pub(crate) fn add_server(&self, sample: ServerSample) {
-        push(&mut self.samples().server, sample, SERVER_SECONDS);
+        push(&mut self.0.lock().server, sample, SERVER_SECONDS);
     }
 
     pub(crate) fn add_nodes(&self, time: i64, usage: BTreeMap<String, NodeUsage>) {
-        push(&mut self.samples().nodes, (time, usage), NODE_SECONDS);
+        push(&mut self.0.lock().nodes, (time, usage), NODE_SECONDS);
     }
 
     /// The samples of this server, and those of one node or, without a name, the sums of all.
     pub(crate) fn report(&self, node: &str) -> Tree {
-        let samples = self.samples();
+        let samples = self.0.lock();
 
         let sums = samples.nodes.iter().filter_map(|(time, all)| {
             let chosen = || {
@@ -90,10 +90,6 @@ impl UsageTrends {
         });
 
         json!({"server": samples.server, "nodes": sums.collect::<Tree>()})
-    }
-
-    fn samples(&self) -> MutexGuard<'_, TrendSamples> {
-        self.0.lock().expect("no panic while the lock is held")
     }
 }
 

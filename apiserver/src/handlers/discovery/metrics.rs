@@ -1,5 +1,5 @@
-//! Serves one page of metrics for each component of the process. The API server writes its own page, and the embedding
-//! program writes those of the other components. Every page also has the metrics of the component's client and of the
+//! Serves the metrics of each component of the process. The API server writes its own, and the embedding
+//! program writes those of the other components. Every scrape also has the metrics of the component's client and of the
 //! process.
 
 use crate::filters::metrics::store;
@@ -8,7 +8,7 @@ use crate::resources::clock;
 use crate::state::ApiServerState;
 use values::metrics::Scrape;
 
-/// The component whose page is served if none is named.
+/// The component whose metrics are served if none is named.
 const OWN: &str = "kube-apiserver";
 
 /// Returns the metrics of a component; `None` if this process does not run it.
