@@ -1,8 +1,11 @@
-//! Reads the ConfigMap `coredns-custom`, in which users of k3s keep parts of a Corefile. It takes the resolvers of domains
-//! and the rewrites of single names, and names everything else. It is pure.
+//! Reads the ConfigMap `coredns-custom`, in which users of k3s keep parts of a Corefile. It takes the resolvers of domains,
+//! the addresses of hosts and the rewrites of single names, and names everything else. It is pure.
+//!
+//! A domain whose settings are not supported gets no resolver at all. Its names may be private, and the default resolvers would
+//! learn them, or answer with the addresses of strangers.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use hickory_proto::rr::Name;
 
@@ -28,13 +31,28 @@ const TUNING: [&str; 6] = [
     "prefer_udp",
 ];
 
+/// Options of `hosts` that do not change the addresses of a name.
+const HOSTS_TUNING: [&str; 3] = ["no_reverse", "reload", "ttl"];
+/// The file with which a Corefile names the default resolvers.
+const RESOLV_CONF: &str = "/etc/resolv.conf";
+
 /// What the ConfigMap asks for.
 #[derive(Debug, Default)]
 pub struct CustomCorefile {
+    /// The queries for a domain without resolvers fail.
     pub(super) routes: Vec<(Name, Vec<SocketAddr>)>,
+    pub(super) hosts: BTreeMap<Name, Vec<IpAddr>>,
     pub(super) rewrites: BTreeMap<Name, Name>,
-    /// One message for each part that has no effect.
+    /// One message for each part that is not supported.
     pub unused: Vec<String>,
+}
+
+/// The inline entries of the directive `hosts`.
+#[derive(Default)]
+struct HostEntries {
+    addresses: Vec<(Name, IpAddr)>,
+    /// Whether other names go on to the resolvers.
+    falls_through: bool,
 }
 
 /// A line, with the lines of its block.
@@ -71,12 +89,24 @@ impl CustomCorefile {
                     false => custom.add_override(&directive, &domain),
                 };
 
-                if let Err(why) = added {
-                    custom.unused.push(format!(
-                        "{key}: `{:.80}` has no effect: {why}",
-                        directive.words.join(" ")
-                    ));
-                }
+                let Err(why) = added else { continue };
+
+                let zones = match directive.words[..] {
+                    _ if is_server => zones(&directive),
+                    ["forward", zone, ..] => vec![zone],
+                    _ => Vec::new(),
+                };
+
+                let effect = if custom.close(&zones, &domain) {
+                    "fails the queries for its domain"
+                } else {
+                    "has no effect"
+                };
+
+                custom.unused.push(format!(
+                    "{key}: `{:.80}` {effect}: {why}",
+                    directive.words.join(" ")
+                ));
             }
         }
 
@@ -86,32 +116,65 @@ impl CustomCorefile {
     /// A block is used whole or not at all, because its other directives may restrict the forwarding.
     fn add_server(&mut self, server: &Directive<'_>, domain: &Name) -> Result<(), String> {
         let mut servers = None;
+        let mut is_default = false;
+        let mut hosts = None;
 
         for directive in directives(&server.block).unwrap_or_default() {
+            let has_forward = is_default || servers.is_some();
+
             match directive.words[..] {
-                ["forward", ".", ..] if servers.is_none() => servers = Some(resolvers(&directive)?),
+                ["forward", ".", RESOLV_CONF] if !has_forward && directive.block.is_empty() => {
+                    is_default = true
+                }
+                ["forward", ".", ..] if !has_forward => servers = Some(resolvers(&directive)?),
+                ["hosts"] if hosts.is_none() => hosts = Some(host_entries(&directive)?),
                 [first, ..] if HARMLESS.contains(&first) => {}
                 _ => return Err(format!("`{:.80}` is not supported", directive.words.join(" "))),
             }
         }
 
-        let servers = servers.ok_or("it forwards to no resolver")?;
+        if !is_default && servers.is_none() && hosts.is_none() {
+            return Err("it forwards to no resolver".to_owned());
+        }
 
-        let zones = server
-            .words
-            .iter()
-            .flat_map(|word| word.split(','))
-            .filter(|zone| !zone.is_empty());
-
-        let zones =
-            zones.map(|zone| outside(zone.trim_start_matches("dns://").trim_end_matches(":53"), domain));
-
+        let zones = zones(server).into_iter().map(|zone| outside(zone, domain));
         let zones = zones.collect::<Result<Vec<_>, _>>()?;
 
-        self.routes
-            .extend(zones.into_iter().map(|zone| (zone, servers.clone())));
+        // As in CoreDNS, a name that `hosts` neither has nor passes on fails.
+        if hosts.as_ref().is_some_and(|hosts| !hosts.falls_through) {
+            is_default = false;
+            servers = None;
+        }
+
+        for (name, address) in hosts.unwrap_or_default().addresses {
+            if zones.iter().any(|zone| zone.zone_of(&name)) {
+                self.hosts.entry(name).or_default().push(address);
+            }
+        }
+
+        if !is_default {
+            self.route(zones, &servers.unwrap_or_default());
+        }
 
         Ok(())
+    }
+
+    /// Takes the resolvers from these domains, and returns whether there were any.
+    fn close(&mut self, zones: &[&str], domain: &Name) -> bool {
+        let before = self.routes.len();
+        let zones = zones.iter().filter_map(|zone| outside(zone, domain).ok());
+
+        self.route(zones.collect(), &[]);
+        self.routes.len() > before
+    }
+
+    /// The root is never left without resolvers, which would cut all pods off from public names.
+    fn route(&mut self, zones: Vec<Name>, servers: &[SocketAddr]) {
+        for zone in zones {
+            if !servers.is_empty() || !zone.is_root() {
+                self.routes.push((zone, servers.to_vec()));
+            }
+        }
     }
 
     fn add_override(&mut self, directive: &Directive<'_>, domain: &Name) -> Result<(), String> {
@@ -133,6 +196,35 @@ impl CustomCorefile {
 
         Ok(())
     }
+}
+
+/// The domains of a server block.
+fn zones<'a>(server: &Directive<'a>) -> Vec<&'a str> {
+    server
+        .words
+        .iter()
+        .flat_map(|word| word.split(','))
+        .filter(|zone| !zone.is_empty())
+        .map(|zone| zone.trim_start_matches("dns://").trim_end_matches(":53"))
+        .collect()
+}
+
+fn host_entries(hosts: &Directive<'_>) -> Result<HostEntries, String> {
+    let mut entries = HostEntries::default();
+
+    for line in &hosts.block {
+        if line[..] == ["fallthrough"] {
+            entries.falls_through = true;
+        } else if let Ok(address) = line[0].parse::<IpAddr>() {
+            for host in &line[1..] {
+                entries.addresses.push((name(host)?, address));
+            }
+        } else if !HOSTS_TUNING.contains(&line[0]) {
+            return Err(format!("`{:.80}` is not supported", line.join(" ")));
+        }
+    }
+
+    Ok(entries)
 }
 
 fn resolvers(forward: &Directive<'_>) -> Result<Vec<SocketAddr>, String> {
@@ -257,12 +349,32 @@ mod tests {
             (
                 "a.server",
                 "a.test {\n forward . tls://192.0.2.1\n}",
-                "tls://192.0.2.1 is neither an IP address nor ADDRESS:PORT",
+                "a.test. []|tls://192.0.2.1 is neither an IP address nor ADDRESS:PORT",
             ),
             (
                 "a.server",
                 "a.test {\n acl { block }\n forward . 192.0.2.1\n}",
-                "`acl` is not supported",
+                "a.test. []|`acl` is not supported",
+            ),
+            (
+                "a.override",
+                "forward a.test tls://192.0.2.1",
+                "a.test. []|tls://192.0.2.1 is neither an IP address nor ADDRESS:PORT",
+            ),
+            (
+                "a.server",
+                "a.test {\n hosts {\n 192.0.2.1 x.a.test x.b.test\n ttl 60\n }\n forward . 192.0.2.2\n}",
+                "a.test. []|x.a.test. [192.0.2.1]",
+            ),
+            (
+                "a.server",
+                "a.test {\n hosts {\n ::1 x.a.test\n fallthrough\n }\n forward . /etc/resolv.conf\n}",
+                "x.a.test. [::1]",
+            ),
+            (
+                "a.server",
+                "a.test { hosts /etc/other }",
+                "a.test. []|`hosts /etc/other` is not supported",
             ),
             (
                 "a.server",
@@ -305,6 +417,11 @@ mod tests {
                 .iter()
                 .map(|(zone, servers)| format!("{} {servers:?}", zone.to_ascii()));
 
+            let hosts = custom
+                .hosts
+                .iter()
+                .map(|(name, addresses)| format!("{} {addresses:?}", name.to_ascii()));
+
             let rewrites = custom
                 .rewrites
                 .iter()
@@ -313,10 +430,15 @@ mod tests {
             let unused = custom
                 .unused
                 .iter()
-                .filter_map(|why| Some(why.rsplit("effect: ").next()?.to_owned()));
+                .filter_map(|why| Some(why.rsplit(": ").next()?.to_owned()));
 
             assert_eq!(
-                routes.chain(rewrites).chain(unused).collect::<Vec<_>>().join("|"),
+                routes
+                    .chain(hosts)
+                    .chain(rewrites)
+                    .chain(unused)
+                    .collect::<Vec<_>>()
+                    .join("|"),
                 expected,
                 "{text}"
             );

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use hickory_proto::rr::Name;
@@ -32,6 +32,8 @@ pub struct DnsRoutes {
     /// Of two equal domains, the last counts.
     resolvers: Vec<(Name, Vec<SocketAddr>)>,
     pub(super) rewrites: BTreeMap<Name, Name>,
+    /// The names that are answered without a resolver.
+    pub(super) hosts: BTreeMap<Name, Vec<IpAddr>>,
 }
 
 impl DnsRoutes {
@@ -72,7 +74,7 @@ impl DnsRoutes {
 
         Ok(Self {
             resolvers: routes,
-            rewrites: BTreeMap::new(),
+            ..Self::default()
         })
     }
 
@@ -83,6 +85,7 @@ impl DnsRoutes {
         Self {
             resolvers,
             rewrites: custom.rewrites,
+            hosts: custom.hosts,
         }
     }
 

@@ -231,6 +231,27 @@ pub fn failure(query: &Message, code: ResponseCode) -> Message {
     reply
 }
 
+/// The reply for a name that has these addresses, and no other records.
+pub fn with_addresses(query: &Message, addresses: &[IpAddr]) -> Message {
+    let mut reply = failure(query, ResponseCode::NoError);
+
+    let Some(question) = query.queries.first() else {
+        return reply;
+    };
+
+    for address in addresses {
+        let data = RData::from(*address);
+
+        if data.record_type() == question.query_type {
+            reply
+                .answers
+                .push(Record::from_rdata(question.name.clone(), TTL, data));
+        }
+    }
+
+    reply
+}
+
 fn edns() -> Edns {
     let mut edns = Edns::new();
     edns.set_max_payload(EDNS_MAX);

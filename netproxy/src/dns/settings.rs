@@ -41,7 +41,7 @@ pub async fn follow_settings(client: Client, resolver: Arc<DnsResolver>, domain:
             tracing::warn!(
                 count,
                 first,
-                "parts of the ConfigMap kube-system/coredns-custom have no effect"
+                "parts of the ConfigMap kube-system/coredns-custom are not supported"
             );
         }
 

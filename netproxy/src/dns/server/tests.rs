@@ -144,6 +144,33 @@ async fn other_clients_are_refused() {
 }
 
 #[tokio::test]
+async fn the_private_names_of_coredns_custom_never_reach_the_default_resolvers() {
+    let blocks =
+        "secure.test {\n forward . tls://192.0.2.1\n}\nown.test {\n hosts {\n 192.0.2.2 db.own.test\n }\n}";
+    let data = [("a.server".to_owned(), blocks.to_owned())].into();
+    let custom = crate::dns::CustomCorefile::parse(&data, "cluster.local");
+
+    let resolver = DnsResolver::new(DnsZone::new("cluster.local"), vec![outside().await]);
+    resolver.route(DnsRoutes::default().with(custom));
+
+    for (name, kind, expected) in [
+        ("db.secure.test.", RecordType::TXT, "ServFail "),
+        ("DB.own.test.", RecordType::A, "NoError 192.0.2.2"),
+        ("db.own.test.", RecordType::AAAA, "NoError "),
+        ("other.own.test.", RecordType::TXT, "ServFail "),
+        ("public.test.", RecordType::TXT, "NoError udp"),
+    ] {
+        let mut query = Message::query();
+        query.add_query(Query::query(Name::from_ascii(name).expect("a name"), kind));
+
+        let reply = resolver
+            .reply(&query.to_vec().expect("encodes"), CLIENT, true)
+            .await;
+        assert_eq!(shown(&reply.expect("a reply")), expected, "{name}");
+    }
+}
+
+#[tokio::test]
 async fn a_stub_domain_has_its_own_resolvers() {
     let resolver = DnsResolver::new(DnsZone::new("cluster.local"), Vec::new());
     let routes = |text: &str| DnsRoutes::parse(&[("stubDomains".to_owned(), text.to_owned())].into());
