@@ -12,6 +12,7 @@ use access::seal::Keyring;
 use command::failure::{Failure, FailureCode, FailureContext, with_causes};
 use command::private_file::write_private;
 use kontiki_backup::keys::{BackupKey, BackupKeyring};
+use kontiki_backup::passwords::{self, DataPasswords, LaterPassword};
 use kontiki_backup::request::open;
 use kontiki_backup::restore::BackupKeys;
 use kontiki_cluster::config::cluster::{self, ClusterSettings};
@@ -36,9 +37,26 @@ const SUCCESSION: &str = "pki/succession.json";
 
 /// The password of the backups of volumes, for restic. Kontiki also finds it in the backups of the objects.
 const VOLUME_PASSWORD: &str = "volumePassword";
+/// Followed by the id of a backup key: the password of the repositories whose names end with that id.
+const LATER_PASSWORD: &str = "volumePassword.";
 
 /// Present if the cluster encrypted its backups at the time of the export.
 const ENCRYPTS_BACKUPS: &str = "encryptsBackups";
+
+/// The passwords that restic needs after a replacement of the backup key. Kontiki derives them from the keys, so an export succeeds
+/// while a KMS is down.
+fn later_passwords(key_file: &str) -> Vec<LaterPassword> {
+    match KeyFile::unlock(key_file, None) {
+        Ok(file) => passwords::later(&file.keyring),
+        Err(failure) => {
+            tracing::warn!(
+                failure = failure.summary(),
+                "cannot export all passwords that restic may need for the volumes"
+            );
+            Vec::new()
+        }
+    }
+}
 
 /// The first start of a server generates the key that signs tokens after the others, while it already answers.
 fn await_token_key(dir: &Path) {
@@ -98,10 +116,19 @@ impl ExportedKeys {
 
         let existing = Self::read(to).ok();
         let password = password().or_else(|| existing.as_ref()?.volume_password());
-        files.extend(password.map(|password| (VOLUME_PASSWORD, password.text().to_owned())));
+        files.extend(password.map(|password| (VOLUME_PASSWORD, password.all().first.clone())));
+
+        let mut files: BTreeMap<String, String> = files
+            .into_iter()
+            .map(|(name, content)| (name.to_owned(), content))
+            .collect();
+
+        for later in later_passwords(&files[KEY_FILE]) {
+            files.insert(format!("{LATER_PASSWORD}{}", later.key_id), later.text);
+        }
 
         if existing.as_ref().is_some_and(Self::expects_encryption) || encrypts_backups() {
-            files.insert(ENCRYPTS_BACKUPS, true.to_string());
+            files.insert(ENCRYPTS_BACKUPS.to_owned(), true.to_string());
         }
 
         let text = format!("{:#}\n", json_tree::json!(files));
@@ -150,9 +177,18 @@ impl ExportedKeys {
     }
 
     pub(super) fn volume_password(&self) -> Option<RepositoryPassword> {
-        self.files
-            .get(VOLUME_PASSWORD)
-            .map(|text| RepositoryPassword::new(text))
+        let later = |(name, text): (&String, &String)| {
+            Some(LaterPassword {
+                key_id: name.strip_prefix(LATER_PASSWORD)?.to_owned(),
+                text: text.clone(),
+            })
+        };
+
+        // They only read, so their order does not matter.
+        Some(RepositoryPassword::new(DataPasswords {
+            first: self.files.get(VOLUME_PASSWORD)?.clone(),
+            later: self.files.iter().filter_map(later).collect(),
+        }))
     }
 
     /// Whether the cluster had stopped writing backups of format 1 at the time of the export.

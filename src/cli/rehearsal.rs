@@ -200,7 +200,7 @@ impl BackupState {
     pub(super) fn copy(&self, volumes: CopyVolumesFlag) -> Result<PreparedCopy, Failure> {
         let restore = match (volumes, &self.keys) {
             (CopyVolumesFlag::Restored(wait), Some(_)) => {
-                let password = self.password().map(|password| password.text().to_owned());
+                let password = self.password().map(|password| password.all().to_text());
 
                 Some(VolumeRestore {
                     password,

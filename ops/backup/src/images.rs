@@ -8,7 +8,7 @@
 //! | `owners/NAMESPACE/DIGEST` | the blob counts for this namespace |
 //! | `damaged/DIGEST` | a verification has found the blob damaged, so it counts as missing |
 //!
-//! `KEY` identifies the password, so clusters that share a destination never remove or mistake each other's files. Blobs are
+//! `KEY` identifies the first password, so clusters that share a destination never remove or mistake each other's files. Blobs are
 //! compressed and immutable already, so the format of restic would add nothing, and would need a copy of each image on the disk of
 //! a server. All functions block.
 
@@ -21,12 +21,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
+use access::seal::Keyring;
 use api_objects::images::{self, ImageBlob, PUSHED, PushedImageRecord};
 use api_objects::volume_backups::SECRET;
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use aws_lc_rs::{digest, hmac};
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use command::failure::{Failure, FailureCode, FailureContext as _};
 use json_tree::Value;
 use raft_store::{Key, StoredObject, View};
@@ -35,6 +34,7 @@ use serde::{Deserialize, Serialize};
 pub use self::quota::{BlobOwners, ImageBackupQuota};
 use crate::digits::hexadecimal;
 use crate::folder::failed;
+use crate::passwords::{self, DataPasswords};
 use crate::tree::BackupFolder;
 
 /// A server holds one part of each blob in memory that it transfers, and an object store charges for each request.
@@ -49,8 +49,15 @@ const DAMAGED: &str = "damaged";
 const NOTE: &str = "restored-images.json";
 
 /// Encrypts the blobs. It opens nothing else.
-#[derive(Clone, Serialize, Deserialize)]
-pub struct ImageKey([u8; 32]);
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ImageKey {
+    /// That of the first password, which also names the folder.
+    #[serde(rename = "key")]
+    first: [u8; 32],
+    /// Those of the later passwords. The last one encrypts.
+    #[serde(default, rename = "laterKeys")]
+    later: Vec<[u8; 32]>,
+}
 
 /// The blobs of one cluster in one destination.
 #[derive(Clone)]
@@ -82,6 +89,7 @@ pub struct ImageRestoreNote {
     /// The directory or URL from which the cluster was restored.
     pub destination: PathBuf,
     /// The key that decrypts the blobs.
+    #[serde(flatten)]
     pub key: ImageKey,
     /// The names of the records whose images are there.
     pub records: BTreeSet<String>,
@@ -137,40 +145,67 @@ fn with_prefix(
         .collect()
 }
 
-/// The password of the volumes and images in their Secret.
-pub fn password(secret: &Value) -> Option<String> {
-    let text = String::from_utf8(STANDARD.decode(secret["data"]["password"].as_str()?).ok()?).ok()?;
-    Some(text.trim().to_owned()).filter(|text| !text.is_empty())
+impl ImageKey {
+    /// The passwords are random and long, so they need no slow hash function. Existing backups can be read only while this
+    /// function stays as it is.
+    pub fn derive(passwords: &DataPasswords) -> Self {
+        let derive = |password: &str| -> [u8; 32] {
+            let tag = hmac::sign(
+                &hmac::Key::new(hmac::HMAC_SHA256, password.as_bytes()),
+                b"kontiki pushed images",
+            );
+            tag.as_ref().try_into().expect("SHA-256 has 32 bytes")
+        };
+
+        Self {
+            first: derive(&passwords.first),
+            later: passwords
+                .later
+                .iter()
+                .map(|password| derive(&password.text))
+                .collect(),
+        }
+    }
+
+    /// The key of the cluster with this state and these keys, if it has a password.
+    pub fn in_state(view: &View, keyring: &Keyring) -> Option<Self> {
+        let secret = crate::request::open(&view.find("secrets", SYSTEM, SECRET)?.object, Some(keyring))?;
+        let first = passwords::in_secret(&secret)?;
+
+        Some(Self::derive(&DataPasswords::new(first, Some(keyring))))
+    }
+
+    /// The cipher for new parts.
+    fn current(&self) -> LessSafeKey {
+        cipher(self.later.last().unwrap_or(&self.first))
+    }
+
+    /// Decrypts a part with the key of its time.
+    fn open(&self, path: &str, sealed: &[u8]) -> Option<Vec<u8>> {
+        let (nonce, rest) = sealed.split_first_chunk::<NONCE_LEN>()?;
+
+        self.later.iter().rev().chain([&self.first]).find_map(|key| {
+            let nonce = Nonce::assume_unique_for_key(*nonce);
+            let mut part = rest.to_vec();
+            let length = cipher(key)
+                .open_in_place(nonce, Aad::from(path), &mut part)
+                .ok()?
+                .len();
+
+            part.truncate(length);
+            Some(part)
+        })
+    }
 }
 
-impl ImageKey {
-    /// The password is random and long, so it needs no slow hash function. Existing backups can be read only while this function
-    /// stays as it is.
-    pub fn derive(password: &str) -> Self {
-        let tag = hmac::sign(
-            &hmac::Key::new(hmac::HMAC_SHA256, password.as_bytes()),
-            b"kontiki pushed images",
-        );
-
-        Self(tag.as_ref().try_into().expect("SHA-256 has 32 bytes"))
-    }
-
-    /// The key of the cluster with this state, if it has a password.
-    pub fn in_state(view: &View, open: &dyn Fn(&StoredObject) -> Option<Value>) -> Option<Self> {
-        Some(Self::derive(&password(&open(
-            &view.find("secrets", SYSTEM, SECRET)?.object,
-        )?)?))
-    }
-
-    fn cipher(&self) -> LessSafeKey {
-        LessSafeKey::new(UnboundKey::new(&AES_256_GCM, &self.0).expect("the key has 256 bits"))
-    }
+fn cipher(key: &[u8; 32]) -> LessSafeKey {
+    LessSafeKey::new(UnboundKey::new(&AES_256_GCM, key).expect("the key has 256 bits"))
 }
 
 impl ImageBackups {
     /// Derives the folder from a hash of the key, without accessing the destination.
     pub fn new(destination: &Path, key: ImageKey) -> Self {
-        let id = hexadecimal(&digest::digest(&digest::SHA256, &key.0).as_ref()[..8]);
+        let id = hexadecimal(&digest::digest(&digest::SHA256, &key.first).as_ref()[..8]);
 
         Self {
             tree: BackupFolder(destination.join("images").join(id)),
@@ -181,6 +216,11 @@ impl ImageBackups {
     /// The path or URL `images/ID` in the destination. Each key has its own ID.
     pub fn folder(&self) -> &Path {
         &self.tree.0
+    }
+
+    /// Whether these backups are read and written with this key.
+    pub fn has_key(&self, key: &ImageKey) -> bool {
+        self.key == *key
     }
 
     /// Lists the files of all blobs with their sizes, without reading their content.
@@ -223,26 +263,12 @@ impl ImageBackups {
         let path = path(blob, number);
 
         let opened = self.tree.read(&path, None).and_then(|sealed| {
-            let damaged = || {
+            self.key.open(&path, &sealed).ok_or_else(|| {
                 io::Error::new(
                     ErrorKind::InvalidData,
                     format!("{path} has other content than was written"),
                 )
-            };
-
-            let (nonce, rest) = sealed.split_at_checked(NONCE_LEN).ok_or_else(damaged)?;
-            let nonce = Nonce::try_assume_unique_for_key(nonce).map_err(|_| damaged())?;
-            let mut part = rest.to_vec();
-
-            let length = self
-                .key
-                .cipher()
-                .open_in_place(nonce, Aad::from(&path), &mut part)
-                .map_err(|_| damaged())?
-                .len();
-
-            part.truncate(length);
-            Ok(part)
+            })
         });
 
         self.explained(opened)
@@ -409,7 +435,7 @@ impl BlobWriter {
             }
 
             aws_lc_rs::rand::fill(&mut nonce).map_err(io::Error::other)?;
-            let cipher = backups.key.cipher();
+            let cipher = backups.key.current();
             let once = Nonce::assume_unique_for_key(nonce);
 
             cipher

@@ -82,6 +82,16 @@ pub fn may_have_plain_backups(keyring: &Keyring) -> bool {
     first.unwrap_or(0) == 0
 }
 
+/// The backup keys that have replaced the first one, in the order in which they encrypt.
+pub(crate) fn replacements(keyring: &Keyring) -> Vec<BackupKey> {
+    let mut keys = stored_keys(keyring);
+    let first = keys.iter().map(|key| key.generation).min();
+
+    keys.retain(|key| Some(key.generation) != first);
+    keys.sort_by_key(|key| (key.generation, key.id.clone()));
+    keys
+}
+
 impl BackupKey {
     /// The key that encrypts new backups.
     pub fn of(keyring: &Keyring) -> Self {
@@ -109,6 +119,12 @@ impl BackupKey {
     /// Whether `kontiki backup export-keys` has written a file with this key.
     pub fn is_exported(&self, view: &View) -> bool {
         entry(view, EXPORTED_ENTRY).is_some_and(|id| id == self.id)
+    }
+
+    /// The password of the volumes and images that are saved with this key. These backups can be read only while this function
+    /// stays as it is.
+    pub(crate) fn data_password(&self) -> String {
+        hexadecimal(&derive(&self.secret, "kontiki volume password"))
     }
 
     fn generate(generation: u32) -> Self {

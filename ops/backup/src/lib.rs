@@ -39,6 +39,7 @@ pub mod images;
 pub mod keys;
 pub mod moment;
 mod parts;
+pub mod passwords;
 pub mod progress;
 mod pruning;
 pub mod reader;

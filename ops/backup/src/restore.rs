@@ -240,7 +240,7 @@ impl<'a> ObjectRestore<'a> {
     }
 
     fn plan(&self, states: RestoreStates<'_>) -> Result<SelectionPlan, Failure> {
-        let image_key = || ImageKey::in_state(states.now, states.open);
+        let image_key = || ImageKey::in_state(states.now, &self.keyring);
         let backup_of = |record: &PushedImageRecord| self.earlier.backup_of(record, &image_key);
 
         let sources = RestoreSources {

@@ -170,7 +170,7 @@ impl RevisionObjects {
 
     /// The key of the images in the backups, if the cluster has a password.
     pub(crate) fn image_key(&self) -> Option<ImageKey> {
-        ImageKey::in_state(&self.view, &|object| self.open(object))
+        ImageKey::in_state(&self.view, &self.keyring)
     }
 
     /// The objects of kube-system whose names begin with a text. No others are visited.

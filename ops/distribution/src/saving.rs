@@ -155,7 +155,9 @@ async fn step<'a>(
         .await
         .inspect_err(|_| *task = None)?;
 
-    let working = match task.take().filter(|task| task.schedule == schedule) {
+    let is_current = |task: &ImageBackupTask<'_>| task.schedule == schedule && task.backups.has_key(&key);
+
+    let working = match task.take().filter(is_current) {
         Some(own) => own,
         None => ImageBackupTask::new(cluster, schedule, key).await?,
     };
@@ -458,9 +460,8 @@ async fn note(cluster: &ClusterAccess, stored: &StoredImageRecord, destination: 
 }
 
 async fn establish_key(cluster: &ClusterAccess) -> Result<ImageKey, Failure> {
-    Ok(ImageKey::derive(
-        RepositoryPassword::establish(&cluster.client).await?.text(),
-    ))
+    let password = RepositoryPassword::establish(&cluster.client, Some(&cluster.keyring)).await?;
+    Ok(ImageKey::derive(password.all()))
 }
 
 /// `None` if the credentials of a bucket allow only writes.

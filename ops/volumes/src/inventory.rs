@@ -68,6 +68,10 @@ impl DecryptingView {
         Self { view, keyring }
     }
 
+    pub(crate) fn keyring(&self) -> Option<&Keyring> {
+        self.keyring.as_deref()
+    }
+
     /// An object without its resource version.
     pub fn object(&self, resource: &str, namespace: &str, name: &str) -> Option<Value> {
         self.decode(self.view.find(resource, namespace, name)?)

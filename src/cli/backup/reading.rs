@@ -1,6 +1,7 @@
 //! The part of `kontiki backup list` and `verify` that concerns the data in volumes. It needs no cluster, but uses one to find
 //! the password.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -13,6 +14,7 @@ use kontiki_backup::destination::{DamageNotes, VerifiedPart};
 use kontiki_backup::folder::Backup;
 use kontiki_backup::images;
 use kontiki_backup::request::open;
+use kontiki_cluster::keys::file::KeyFile;
 use kontiki_volumes::backups::{
     self, CompletenessCheck, CompletenessReport, RepositoryPassword, VerifiedRepository,
     VolumeBackupDestination, VolumeRepository,
@@ -63,7 +65,7 @@ impl VolumeRepositories<'_> {
             let claim = snapshots.last().map_or("-".to_owned(), claim_of);
 
             rows.push(vec![
-                repository.volume.to_string(),
+                repository.name(),
                 claim,
                 times.len().to_string(),
                 from,
@@ -127,7 +129,7 @@ impl VolumeRepositories<'_> {
                     size(&(*bytes).into()),
                     kind.to_owned(),
                     id,
-                    repository.volume.to_string(),
+                    repository.name(),
                 ]);
             }
         }
@@ -256,10 +258,24 @@ impl VolumeRepositories<'_> {
 
         let client = self.connection.client().ok()?;
 
-        tokio::time::timeout(PASSWORD_WAIT_MAX, RepositoryPassword::read(&client))
+        let keyring = self.keys_of_server().await;
+        let reading = RepositoryPassword::read(&client, keyring.as_ref());
+
+        tokio::time::timeout(PASSWORD_WAIT_MAX, reading)
             .await
             .ok()?
             .ok()?
+    }
+
+    /// `None` on another host than a server.
+    async fn keys_of_server(&self) -> Option<Keyring> {
+        let dir = self.connection.server_dir().ok()?.join("server");
+        let file = tasks::spawn_blocking(move || KeyFile::read(&dir))
+            .await
+            .ok()?
+            .ok()?;
+
+        Some(file.keyring)
     }
 }
 
@@ -311,7 +327,11 @@ async fn opened(
 fn described(checked: &[VerifiedRepository]) -> String {
     let count = |is_decrypted: bool| {
         let these = checked.iter().filter(|one| one.is_decrypted == is_decrypted);
-        let volumes = these.clone().count();
+        let volumes = these
+            .clone()
+            .map(|one| &one.volume)
+            .collect::<BTreeSet<_>>()
+            .len();
         let backups = these.map(|one| one.backups).sum::<usize>();
         let plural = |count: usize| if count == 1 { "" } else { "s" };
 

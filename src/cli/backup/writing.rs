@@ -193,7 +193,7 @@ impl VolumeInclusionFlags {
         let coverage = BackupCoverage::read(&client, self.volumes.then_some("1h")).await?;
 
         if !coverage.included.is_empty() {
-            RepositoryPassword::establish(&client).await?;
+            RepositoryPassword::establish(&client, None).await?;
         }
 
         Ok(Some(coverage))
@@ -296,7 +296,8 @@ pub(super) async fn describe_schedule(
 pub(super) fn password(connection: &ConnectionFlags) -> Option<RepositoryPassword> {
     let asking = async {
         let client = connection.client()?;
-        let answer = tokio::time::timeout(PASSWORD_WAIT_MAX, RepositoryPassword::establish(&client)).await;
+        let answer =
+            tokio::time::timeout(PASSWORD_WAIT_MAX, RepositoryPassword::establish(&client, None)).await;
 
         answer.unwrap_or_else(|_| {
             Err(Failure::new(

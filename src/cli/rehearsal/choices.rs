@@ -77,7 +77,7 @@ impl BackupState {
             BuiltInVolume::all(&self.state).filter(|volume| volume.bound_claim(&self.state).is_some())
         {
             let snapshots = match &password {
-                Some(password) => folder.repository(&volume.name)?.snapshots(password).await?,
+                Some(password) => folder.snapshots(&volume.name, password).await?,
                 None => Vec::new(),
             };
 
@@ -141,7 +141,7 @@ impl BackupState {
         let key = self
             .password()
             .filter(|_| !records.is_empty())
-            .map(|password| ImageKey::derive(password.text()));
+            .map(|password| ImageKey::derive(password.all()));
 
         let destination = destination(&self.from);
 

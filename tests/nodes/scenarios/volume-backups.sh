@@ -186,3 +186,36 @@ admin backup create "$FOLDER/backups" >/dev/null
 shows '*BackupWarning*the destination has lost data*' kubectl events --for pvc/third
 shows '*the data is whole in *' ends 0 "$KONTIKI" backup verify backups --keys keys
 shows '!(*BackupDamaged*)' admin status
+
+# After a leak, the backups continue in a repository that the leaked file does not open. Those from before can be restored.
+mounts() { pod "$1" 'volumeMounts: [{name: data, mountPath: /data}]' "volumes: [{name: data, persistentVolumeClaim: {claimName: $1}}]"; }
+mounts third
+shows '' kubectl exec third -- sh -c 'echo before >/data/leak'
+admin backup create "$FOLDER/leak" >/dev/null
+earlier=$(echo "$FOLDER"/leak/*.json)
+admin secrets rotate-key --replace-backup-key >/dev/null
+admin backup export-keys "$FOLDER/new-keys" >/dev/null
+kubectl exec third -- sh -c 'echo after >/data/leak'
+admin backup create "$FOLDER/leak" >/dev/null
+later=$(echo "leak/volumes/$third".*)
+shows '*the data is whole in 2 backups of 1 volume' ends 0 "$KONTIKI" backup verify leak --keys new-keys
+if has restic; then
+    ! stock "$later" snapshots 2>/dev/null || exit 1
+    password=$(python3 -c 'import json, sys; print(json.load(open("new-keys"))["volumePassword." + sys.argv[1]])' "${later##*.}")
+    shows 'after' stock "$later" dump latest /data/leak
+fi
+admin restore --volumes pvc/third --from "$earlier" --at latest --into before >/dev/null
+admin restore --volumes pvc/third --from "$FOLDER/leak" --at latest --into after >/dev/null
+for name in before after; do mounts $name; done
+for name in before after; do shows $name kubectl exec $name -- cat /data/leak; done
+
+# The earlier repository goes once the later one covers the kept time, unless it has manual backups. That takes an interval.
+if [ -n "${KONTIKI_FULL:-}" ]; then
+    earlier() { "$KONTIKI" backup list backups --volumes --keys new-keys | awk -v name="$third" '$7 == name {print $5, $6}'; }
+    PATIENCE=0 shows '*scheduled*' earlier
+    kubectl annotate pvc third kontiki.local/backup-interval=1m >/dev/null
+    PATIENCE=180 shows 'manual +([0-9a-f])' earlier
+    rm "backups/volumes/$third/snapshots/"*
+    shows '' find backups/volumes -name "$third"
+    shows '*the data is whole in *' ends 0 "$KONTIKI" backup verify backups --keys new-keys
+fi

@@ -1,5 +1,7 @@
 //! Blobs in a temporary directory.
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use jiff::{SignedDuration, Timestamp};
 
 use super::*;
@@ -27,10 +29,37 @@ fn save(backups: &ImageBackups, blob: &ImageBlob, mut bytes: &[u8]) -> Result<()
     Ok(())
 }
 
+fn key(password: &str) -> ImageKey {
+    ImageKey::derive(&DataPasswords::parse(password))
+}
+
+#[test]
+fn a_leaked_password_opens_only_the_blobs_from_before_its_replacement() {
+    let dir = tempfile::tempdir().unwrap();
+    let leaked = ImageBackups::new(dir.path(), key("password"));
+    let replaced = ImageBackups::new(dir.path(), key("password\nbackup2x00 later"));
+
+    save(&leaked, &blob(b"earlier"), b"earlier").unwrap();
+    save(&replaced, &blob(b"later"), b"later").unwrap();
+
+    assert_eq!(replaced.read(&blob(b"earlier"), 0).unwrap(), b"earlier");
+    assert_eq!(replaced.read(&blob(b"later"), 0).unwrap(), b"later");
+    assert!(leaked.read(&blob(b"later"), 0).is_err());
+
+    let note = ImageRestoreNote {
+        destination: dir.path().to_owned(),
+        key: replaced.key.clone(),
+        records: BTreeSet::new(),
+    };
+
+    note.leave(dir.path()).unwrap();
+    assert!(replaced.has_key(&ImageRestoreNote::read(dir.path()).unwrap().unwrap().key));
+}
+
 #[test]
 fn a_blob_is_stored_encrypted_and_only_with_its_own_bytes() {
     let dir = tempfile::tempdir().unwrap();
-    let backups = ImageBackups::new(dir.path(), ImageKey::derive("password"));
+    let backups = ImageBackups::new(dir.path(), key("password"));
     let bytes = b"secret".repeat(PART_BYTES as usize / 6 + 1);
     let large = blob(&bytes);
     let empty = blob(b"");
@@ -58,7 +87,7 @@ fn a_blob_is_stored_encrypted_and_only_with_its_own_bytes() {
 
     let mut sealed = backups.tree.read(&path(&large, 0), None).unwrap().to_vec();
     assert!(!sealed[..999].windows(6).any(|window| window == b"secret"));
-    let other = ImageBackups::new(dir.path(), ImageKey::derive("of another cluster"));
+    let other = ImageBackups::new(dir.path(), key("of another cluster"));
     assert!(!other.stored().unwrap().has(&large));
 
     sealed[99] ^= 1;
@@ -77,7 +106,7 @@ fn a_blob_is_stored_encrypted_and_only_with_its_own_bytes() {
 #[test]
 fn the_format_stays_readable() {
     let dir = tempfile::tempdir().unwrap();
-    let backups = ImageBackups::new(dir.path(), ImageKey::derive("password"));
+    let backups = ImageBackups::new(dir.path(), key("password"));
     let file = format!("images/d969824b2cce9fdc/blobs/{}/0", digits(&blob(b"layer")));
 
     BackupFolder(dir.path().to_owned())
@@ -95,7 +124,7 @@ fn the_format_stays_readable() {
 #[test]
 fn a_blob_stays_while_any_backup_of_the_objects_may_name_it() {
     let dir = tempfile::tempdir().unwrap();
-    let backups = ImageBackups::new(dir.path(), ImageKey::derive("password"));
+    let backups = ImageBackups::new(dir.path(), key("password"));
 
     let of = |letters: &str| {
         letters
@@ -170,7 +199,7 @@ fn a_blob_stays_while_any_backup_of_the_objects_may_name_it() {
 #[test]
 fn a_damaged_blob_counts_as_missing_until_it_is_whole_again() {
     let dir = tempfile::tempdir().unwrap();
-    let backups = ImageBackups::new(dir.path(), ImageKey::derive("password"));
+    let backups = ImageBackups::new(dir.path(), key("password"));
     let layer = blob(b"layer");
     save(&backups, &layer, b"layer").unwrap();
 
@@ -192,7 +221,7 @@ fn a_damaged_blob_counts_as_missing_until_it_is_whole_again() {
 fn a_namespace_displaces_only_its_own_earlier_images() {
     const LAYER_BYTES: usize = 20_000;
     let dir = tempfile::tempdir().unwrap();
-    let backups = ImageBackups::new(dir.path(), ImageKey::derive("password"));
+    let backups = ImageBackups::new(dir.path(), key("password"));
     let layer = |letter: char| blob(&[letter as u8; LAYER_BYTES]);
     let mut owners = backups.owners().unwrap();
     let mut stored = backups.stored().unwrap();

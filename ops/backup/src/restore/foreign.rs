@@ -26,6 +26,7 @@ use values::command_line;
 use super::api::{BackupKeys, ServerRestoreRequest};
 use crate::earlier::{EarlierSearch, EarlierState};
 use crate::keys::{BackupKeyring, resealed};
+use crate::passwords::{self, DataPasswords};
 use crate::selection::{RestoreEffect, RestoreSelection, RestoredClaim, SelectionPlan, open};
 use crate::{folder, history, images};
 
@@ -130,9 +131,11 @@ pub(super) fn find(
         check_selection(search.selection)?;
         let mut foreign = ForeignState::of(&earlier.view, search.selection, &keyring, own_keyring);
 
-        if foreign.volume_password.is_none() {
-            foreign.volume_password.clone_from(&keys.volume_password);
-        }
+        let first = foreign
+            .volume_password
+            .take()
+            .or_else(|| keys.volume_password.clone());
+        foreign.volume_password = first.map(|first| DataPasswords::new(first, Some(&keyring)).to_text());
 
         // A revision of the other cluster undoes nothing in this one.
         earlier.moment.revision = None;
@@ -227,7 +230,9 @@ impl ForeignState {
             view: view.rewritten(view.revision(), &versions),
             claims: claims(view, namespace, keyring),
             images: pushed_images(view, selection, keyring),
-            volume_password: object(view, &secret, keyring).as_ref().and_then(images::password),
+            volume_password: object(view, &secret, keyring)
+                .as_ref()
+                .and_then(passwords::in_secret),
         }
     }
 

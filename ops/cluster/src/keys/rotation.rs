@@ -25,7 +25,7 @@ use json_tree::json;
 use kontiki_backup::keys::{self, BackupKey, CONFIG_MAP as NAME, WRAPPED_ENTRY};
 use kontiki_backup::schedule::BackupRunner;
 use parking_lot::Mutex;
-use raft_store::{Interest, Key, Store, View};
+use raft_store::{Feature, Interest, Key, Store, View};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
@@ -383,6 +383,15 @@ impl ServerKeys {
     }
 
     async fn rotate(&self, client: &Client, replaces_backup_key: bool) -> Result<(), Failure> {
+        // Upgrade from 0.5.0: after a rollback, the backups that the new key encrypts would not be found.
+        if replaces_backup_key && !self.store.has(Feature::EncryptedBackups) {
+            return Err(
+                Failure::new(FailureCode::Skew, "cannot replace the key of the backups")
+                    .why("backups are not encrypted until the upgrade is committed")
+                    .fix("first run `kontiki upgrade commit`"),
+            );
+        }
+
         let dir = self.dir.clone();
 
         let NewKey { id, key, for_backups } =

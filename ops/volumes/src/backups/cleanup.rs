@@ -2,14 +2,14 @@
 //!
 //! The backups of objects in a directory show which servers see it. One of them cleans up each repository.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use api_objects::ids::VolumeName;
 use command::failure::{Failure, FailureContext as _};
 use jiff::Timestamp;
 use kontiki_backup::folder::{self, Backup};
 use kontiki_backup::schedule::{BackupSchedule, CONFIG_MAP};
+use kontiki_backup::tree::BackupFile;
 use raft_store::{Interest, Key};
 use restore_plan::BackupKind;
 use tokio::time::Instant;
@@ -27,8 +27,8 @@ use crate::inventory::{BuiltInVolume, DecryptingView, VOLUMES};
 
 const NOTE: &[u8] = b"The volume is deleted. Kontiki removes its scheduled backups after the kept time.\n";
 
-/// When this process last marked the unused data of a repository; `None` once that data is deleted too.
-type PruneMarks = BTreeMap<VolumeName, Option<Instant>>;
+/// When this process last marked the unused data of the repository with a name; `None` once that data is deleted too.
+type PruneMarks = BTreeMap<String, Option<Instant>>;
 
 /// One pass over a destination.
 struct RepositorySweep<'a> {
@@ -97,11 +97,8 @@ async fn sweep(
         .repositories()
         .await?;
 
-    marked.retain(|volume, _| {
-        repositories
-            .binary_search_by(|one| one.volume.cmp(volume))
-            .is_ok()
-    });
+    let names: BTreeSet<String> = repositories.iter().map(VolumeRepository::name).collect();
+    marked.retain(|name, _| names.contains(name));
 
     if repositories.is_empty() {
         return Ok(());
@@ -151,7 +148,7 @@ impl RepositorySweep<'_> {
     async fn clean(&self, repository: &VolumeRepository, marked: &mut PruneMarks) -> Result<(), Failure> {
         let name = &repository.volume;
 
-        if self.usage(&self.context.state(), name).is_none() {
+        if !repository.is_covered_by(&self.password) || self.usage(&self.context.state(), name).is_none() {
             return Ok(());
         }
 
@@ -162,9 +159,11 @@ impl RepositorySweep<'_> {
         };
 
         let usage = self.after_deletion(repository, usage).await?;
+        let usage = self.after_replacement(repository, usage).await?;
+        let is_ending = matches!(usage, RepositoryUse::Orphaned | RepositoryUse::Superseded);
         let files = repository.backup_files().await?;
 
-        if usage != RepositoryUse::Orphaned && files.iter().all(|file| file.modified >= self.horizon) {
+        if !is_ending && files.iter().all(|file| file.modified >= self.horizon) {
             return Ok(());
         }
 
@@ -173,42 +172,22 @@ impl RepositorySweep<'_> {
             .await?
             .snapshots;
 
-        let written: BTreeMap<String, Timestamp> =
-            files.into_iter().map(|file| (file.path, file.modified)).collect();
-
-        let candidate = |snapshot: &ResticSnapshot| {
-            let written = written
-                .get(&format!("{SNAPSHOTS}/{}", snapshot.id))
-                .unwrap_or(&Timestamp::MAX);
-
-            RetentionCandidate {
-                id: snapshot.id.clone(),
-                time: snapshot.time.max(*written),
-            }
-        };
-
-        let scheduled = snapshots
-            .iter()
-            .filter(|snapshot| described(snapshot).kind == BackupKind::Scheduled);
-
         let forget = retention::expired(
-            scheduled.map(candidate).collect(),
+            candidates(&snapshots, &files),
             usage,
             self.schedule.keep,
             self.horizon,
         );
 
-        if usage == RepositoryUse::Orphaned
-            && forget.len() == written.len()
-            && forget.len() == snapshots.len()
-        {
-            return self.remove(repository).await;
+        if is_ending && forget.len() == files.len() && forget.len() == snapshots.len() {
+            return self.remove(repository, usage).await;
         }
 
+        let folder = repository.name();
         let is_ripe = |at: Instant| at.elapsed() > PRUNE_GRACE;
-        let is_finishing = forget.is_empty() && marked.contains_key(name);
+        let is_finishing = forget.is_empty() && marked.contains_key(&folder);
 
-        if is_finishing && !marked[name].is_some_and(is_ripe) {
+        if is_finishing && !marked[&folder].is_some_and(is_ripe) {
             return Ok(());
         }
 
@@ -226,7 +205,7 @@ impl RepositorySweep<'_> {
             .await?;
 
         lock.release().await;
-        marked.insert(name.clone(), (!is_finishing).then(Instant::now));
+        marked.insert(folder, (!is_finishing).then(Instant::now));
         tracing::info!(volume = %name, removed, "cleaned up the backups of a volume");
         Ok(())
     }
@@ -244,8 +223,7 @@ impl RepositorySweep<'_> {
             (RepositoryUse::Orphaned, Some(note)) if note.modified < self.horizon => return Ok(usage),
             (RepositoryUse::Orphaned, Some(_)) => {}
             (RepositoryUse::Orphaned, None) => {
-                // Some object stores keep listing a folder that has no files.
-                if repository.files().await?.iter().any(|file| file.path == "config") {
+                if repository.exists().await? {
                     // This fails for the repository of another cluster.
                     repository
                         .execute(&self.password, RepositoryTask::Snapshots)
@@ -268,17 +246,54 @@ impl RepositorySweep<'_> {
         Ok(RepositoryUse::Former)
     }
 
-    /// The volume may have come back while the snapshots were read.
-    async fn remove(&self, repository: &VolumeRepository) -> Result<(), Failure> {
+    /// The repository of an earlier password gets no backups. Its last one stays until a later repository has a scheduled backup
+    /// from before the horizon.
+    async fn after_replacement(
+        &self,
+        repository: &VolumeRepository,
+        usage: RepositoryUse,
+    ) -> Result<RepositoryUse, Failure> {
+        let destination = VolumeBackupDestination::new(&self.schedule.directory);
+        let all = destination.repositories_of(&repository.volume, &self.password)?;
+        let is_other = |one: &VolumeRepository| one.path() != repository.path();
+        let later: Vec<_> = all.into_iter().skip_while(is_other).skip(1).collect();
+
+        if later.is_empty() || usage == RepositoryUse::Orphaned {
+            return Ok(usage);
+        }
+
+        for other in &later {
+            let files = other.backup_files().await?;
+
+            if files.iter().all(|file| file.modified >= self.horizon) {
+                continue;
+            }
+
+            let scheduled = candidates(&other.snapshots(&self.password).await?, &files);
+
+            if scheduled.iter().any(|backup| backup.time < self.horizon) && repository.exists().await? {
+                return Ok(RepositoryUse::Superseded);
+            }
+        }
+
+        Ok(RepositoryUse::Former)
+    }
+
+    async fn remove(&self, repository: &VolumeRepository, usage: RepositoryUse) -> Result<(), Failure> {
         let lock = self.lock(repository).await?;
 
-        if self
+        // A deleted volume may have come back while the snapshots were read.
+        let has_volume = self
             .context
             .current()
             .await?
             .find(VOLUMES, "", &repository.volume)
-            .is_none()
-        {
+            .is_some();
+
+        if usage == RepositoryUse::Superseded {
+            repository.remove().await?;
+            tracing::info!(volume = %repository.volume, "removed the backups of a replaced key");
+        } else if !has_volume {
             repository.remove().await?;
             tracing::info!(volume = %repository.volume, "removed the backups of a deleted volume");
         }
@@ -318,4 +333,25 @@ impl RepositorySweep<'_> {
                 .map_or(RepositoryUse::Former, RepositoryUse::Current),
         )
     }
+}
+
+/// The scheduled backups of a repository.
+fn candidates(snapshots: &[ResticSnapshot], files: &[BackupFile]) -> Vec<RetentionCandidate> {
+    let written: BTreeMap<&str, Timestamp> = files.iter().map(|file| (&*file.path, file.modified)).collect();
+
+    let candidate = |snapshot: &ResticSnapshot| {
+        let path = format!("{SNAPSHOTS}/{}", snapshot.id);
+        let written = written.get(&*path).unwrap_or(&Timestamp::MAX);
+
+        RetentionCandidate {
+            id: snapshot.id.clone(),
+            time: snapshot.time.max(*written),
+        }
+    };
+
+    snapshots
+        .iter()
+        .filter(|snapshot| described(snapshot).kind == BackupKind::Scheduled)
+        .map(candidate)
+        .collect()
 }

@@ -67,7 +67,10 @@ impl VolumeBackupDestination {
 impl CompletenessCheck<'_> {
     /// Reads one repository. A directory may also have the volumes of other clusters, which the password need not open.
     pub async fn check(&self, repository: &VolumeRepository) -> Result<VerifiedRepository, Failure> {
-        let Some(password) = self.password else {
+        let Some(password) = self
+            .password
+            .filter(|password| repository.is_covered_by(password))
+        else {
             return repository.verify(None, self.share).await;
         };
 
@@ -122,22 +125,25 @@ impl CompletenessCheck<'_> {
             of_objects,
         };
 
+        let destination = VolumeBackupDestination::new(self.dir);
         let named = self.named().await?;
         let mut found = CompletenessReport::default();
 
         for volume in BuiltInVolume::all(self.state) {
-            let repository = repositories.iter().find(|one| one.volume == volume.name);
+            let own: Vec<_> = repositories
+                .iter()
+                .filter(|one| one.volume == volume.name)
+                .collect();
 
             // Without the password, the times of the snapshots are unknown.
-            let snapshots = match (repository, self.password) {
-                (None, _) => Some(Vec::new()),
-                (Some(repository), Some(password)) => repository.snapshots(password).await.ok(),
-                (Some(_), None) => None,
+            let snapshots = match self.password {
+                _ if own.is_empty() => Some(Vec::new()),
+                Some(password) => destination.snapshots(&volume.name, password).await.ok(),
+                None => None,
             };
 
             let snapshots = snapshots.as_deref();
-            self.check_recorded(&volume, repository, snapshots, &origin)
-                .await?;
+            self.check_recorded(&volume, &own, snapshots, &origin).await?;
 
             if snapshots.is_some_and(|snapshots| !omissions::has_data(snapshots, named)) {
                 self.report_omission(&volume, &origin, &mut found)?;
@@ -200,7 +206,7 @@ impl CompletenessCheck<'_> {
     async fn check_recorded(
         &self,
         volume: &BuiltInVolume,
-        repository: Option<&VolumeRepository>,
+        repositories: &[&VolumeRepository],
         snapshots: Option<&[ResticSnapshot]>,
         origin: &DestinationMatcher<'_>,
     ) -> Result<(), Failure> {
@@ -217,12 +223,13 @@ impl CompletenessCheck<'_> {
         };
 
         if let Some(id) = self.backup.volumes.get(&volume.name) {
-            let files = match repository {
-                Some(repository) => repository.backup_files().await?,
-                None => Vec::new(),
-            };
+            let mut is_found = false;
 
-            if !files.iter().any(|file| file.path.ends_with(id.as_str())) {
+            for repository in repositories {
+                is_found |= repository.has_snapshot(id).await?;
+            }
+
+            if !is_found {
                 return Err(missing(format!(
                     "{folder} lacks the snapshot {id:.8}, which is a part of this backup"
                 )));
@@ -260,7 +267,7 @@ impl CompletenessCheck<'_> {
             return Ok(());
         };
 
-        let backups = ImageBackups::new(self.dir, ImageKey::derive(password.text()));
+        let backups = ImageBackups::new(self.dir, ImageKey::derive(password.all()));
 
         let is_expected = |record: &PushedImageRecord| {
             self.backup.images.contains(&record.image.digest)

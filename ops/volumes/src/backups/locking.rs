@@ -71,7 +71,7 @@ pub(super) async fn take(
     password: &RepositoryPassword,
     purpose: LockPurpose,
 ) -> Result<HeldLock, Failure> {
-    let key = password.key(&repository.volume);
+    let key = repository.key(password)?;
     context
         .seen_locks
         .take(&context.own().id, (repository, key), purpose)
@@ -289,7 +289,7 @@ mod tests {
             let destination = VolumeBackupDestination::new(dir.path());
 
             Self {
-                repository: destination.repository(&VolumeName::new("pvc-a")).unwrap(),
+                repository: destination.repository(&VolumeName::new("pvc-a"), None).unwrap(),
                 key: RepositoryKey::derive("password", "pvc-a"),
                 seen: SeenLocks::default(),
                 _dir: dir,

@@ -1,10 +1,10 @@
-//! The password that opens all repositories of a cluster, and the backups of its pushed images. It is in a Secret, which is
-//! created once and never changed.
+//! The password that opens the repositories of a cluster, and the backups of its pushed images. It is in a Secret, which is
+//! created once and never changed. Each replacement of the backup key adds a later one, which gets repositories of its own.
 //!
 //! The key of each repository is derived from the password, so a new password would open no existing backup. If the Secret is
 //! missing although a volume has backups, this module fails instead of creating another one.
 
-use api_objects::ids::VolumeName;
+use access::seal::Keyring;
 use api_objects::volume_backups::{SECRET, VolumeBackupStatus};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -12,43 +12,42 @@ use command::failure::{Failure, FailureCode, FailureContext as _};
 use controller_runtime::{Client, ObjectPath, ResourceType, failure};
 use json_tree::{Value, json};
 use kontiki_backup::digits::hexadecimal;
-use kontiki_backup::images;
-use volume_data::volume_commands::RepositoryKey;
+use kontiki_backup::passwords::{self, DataPasswords};
 
 use crate::inventory::{DecryptingView, PERSISTENT_VOLUMES};
 
 const SECRETS: ResourceType = ResourceType::namespaced("", "v1", "secrets", "Secret");
 const NAMESPACE: &str = "kube-system";
 
-/// The password from which the key of each repository is derived. The stock restic opens every repository with it.
+/// The passwords from which the key of each repository is derived. The stock restic opens a repository with one of them.
 #[derive(Clone)]
-pub struct RepositoryPassword(String);
+pub struct RepositoryPassword(DataPasswords);
 
 impl RepositoryPassword {
-    /// A password from the file of the keys.
-    pub fn new(text: &str) -> Self {
-        Self(text.to_owned())
+    /// The passwords from the file of the keys, or from a restore.
+    pub fn new(passwords: DataPasswords) -> Self {
+        Self(passwords)
     }
 
-    /// The password in a state whose keys decrypt its Secret.
+    /// The passwords of a state whose keys decrypt its Secret.
     pub fn in_state(state: &DecryptingView) -> Option<Self> {
-        Self::of(&state.object("secrets", NAMESPACE, SECRET)?)
+        Self::of(&state.object("secrets", NAMESPACE, SECRET)?, state.keyring())
     }
 
-    /// The password of a running cluster, if it has one.
-    pub async fn read(client: &Client) -> Result<Option<Self>, Failure> {
+    /// The passwords of a running cluster, if it has one. The later ones need its keys.
+    pub async fn read(client: &Client, keyring: Option<&Keyring>) -> Result<Option<Self>, Failure> {
         match client.get::<Value>(&SECRETS, NAMESPACE, SECRET).await {
             Err(error) if failure::is_not_found(&error) => Ok(None),
             read => {
                 let secret = read.step(&format!("cannot read the Secret {NAMESPACE}/{SECRET}"))?;
-                Self::of(&secret).map(Some).ok_or_else(Self::missing)
+                Self::of(&secret, keyring).map(Some).ok_or_else(Self::missing)
             }
         }
     }
 
-    /// The password of a running cluster. It is created unless a volume already has backups, which a new one would not open.
-    pub async fn establish(client: &Client) -> Result<Self, Failure> {
-        if let Some(password) = Self::read(client).await? {
+    /// As [`Self::read`]. The Secret is created unless a volume already has backups, which a new one would not open.
+    pub async fn establish(client: &Client, keyring: Option<&Keyring>) -> Result<Self, Failure> {
+        if let Some(password) = Self::read(client, keyring).await? {
             return Ok(password);
         }
 
@@ -76,17 +75,22 @@ impl RepositoryPassword {
             }
         }
 
-        Self::read(client).await?.ok_or_else(Self::missing)
+        Self::read(client, keyring).await?.ok_or_else(Self::missing)
     }
 
-    /// The password in plain text, with which restic opens the repository of every volume.
-    pub fn text(&self) -> &str {
+    /// The passwords in plain text.
+    pub fn all(&self) -> &DataPasswords {
         &self.0
     }
 
-    /// Derives the key that opens only the repository of this volume. A node gets this key instead of the password.
-    pub(super) fn key(&self, volume: &VolumeName) -> RepositoryKey {
-        RepositoryKey::derive(&self.0, volume)
+    /// The first password, or the later one of a backup key.
+    pub(super) fn find(&self, key_id: Option<&str>) -> Option<&str> {
+        let Some(key_id) = key_id else {
+            return Some(&self.0.first);
+        };
+
+        let later = self.0.later.iter().find(|password| password.key_id == key_id)?;
+        Some(&later.text)
     }
 
     /// The failure for existing backups.
@@ -98,7 +102,7 @@ impl RepositoryPassword {
             ))
     }
 
-    fn of(secret: &Value) -> Option<Self> {
-        images::password(secret).map(Self)
+    fn of(secret: &Value, keyring: Option<&Keyring>) -> Option<Self> {
+        Some(Self(DataPasswords::new(passwords::in_secret(secret)?, keyring)))
     }
 }

@@ -2,6 +2,9 @@
 //!
 //! Each volume has its own repository with its own key, so that a node cannot read the backups of other volumes. Equal data
 //! in two volumes is therefore stored twice. docs/decisions/0014-volume-backups.md gives the alternatives.
+//!
+//! The key of a repository cannot be changed. So after a replacement of the backup key, the backups of `volumes/NAME` continue in
+//! `volumes/NAME.KEY`, and a restore chooses among the backups of both.
 
 use std::io;
 use std::ops::Range;
@@ -9,19 +12,20 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use api_objects::directories;
-use api_objects::ids::VolumeName;
+use api_objects::ids::{SnapshotId, VolumeName};
 use bytes::Bytes;
 use command::failure::{Failure, FailureCode, FailureContext as _};
 use jiff::{SignedDuration, Timestamp};
 use kontiki_backup::files::is_url;
 use kontiki_backup::folder::failed;
+use kontiki_backup::keys::is_backup_key;
 use kontiki_backup::schedule::BackupSchedule;
 use kontiki_backup::tree::{BackupFile, BackupFolder, UNFINISHED};
 use volume_data::cache::CachedStorage;
 use volume_data::jobs::RepositoryTask;
 use volume_data::server;
 use volume_data::storage::RepositoryStorage;
-use volume_data::volume_commands::{ResticSnapshot, VolumeCommandOutcome};
+use volume_data::volume_commands::{RepositoryKey, ResticSnapshot, VolumeCommandOutcome};
 
 use super::password::RepositoryPassword;
 use crate::inventory::DecryptingView;
@@ -48,6 +52,8 @@ pub struct VolumeBackupDestination(PathBuf);
 pub struct VolumeRepository {
     /// The name of the PersistentVolume.
     pub volume: VolumeName,
+    /// The backup key whose password opens it; `None` for the first password.
+    key_id: Option<String>,
     tree: BackupFolder,
 }
 
@@ -77,15 +83,81 @@ impl VolumeBackupDestination {
     pub async fn repositories(&self) -> Result<Vec<VolumeRepository>, Failure> {
         let names = blocking(&BackupFolder(self.0.join(FOLDER)), BackupFolder::folders).await?;
 
-        Ok(names
-            .iter()
-            .filter_map(|name| self.repository(&VolumeName::new(name)).ok())
-            .collect())
+        let repository = |name: &String| match name.split_once('.') {
+            None => self.repository(&VolumeName::new(name), None).ok(),
+            Some((volume, key_id)) if is_backup_key(key_id) => {
+                self.repository(&VolumeName::new(volume), Some(key_id)).ok()
+            }
+            Some(_) => None,
+        };
+
+        Ok(names.iter().filter_map(repository).collect())
     }
 
-    /// The repository of a volume, which need not exist. The name becomes a path, so only that of a built-in volume is
-    /// valid.
-    pub fn repository(&self, volume: &VolumeName) -> Result<VolumeRepository, Failure> {
+    /// The backups of a volume in all of its repositories, the oldest first.
+    pub async fn snapshots(
+        &self,
+        volume: &VolumeName,
+        password: &RepositoryPassword,
+    ) -> Result<Vec<ResticSnapshot>, Failure> {
+        let mut snapshots = Vec::new();
+
+        for repository in self.repositories_of(volume, password)? {
+            snapshots.extend(repository.snapshots(password).await?);
+        }
+
+        snapshots.sort_by_key(|snapshot| snapshot.time);
+        Ok(snapshots)
+    }
+
+    /// The repository that has a backup. If none has it, that is the first one.
+    pub(super) async fn repository_with(
+        &self,
+        volume: &VolumeName,
+        snapshot: &SnapshotId,
+        password: &RepositoryPassword,
+    ) -> Result<VolumeRepository, Failure> {
+        for repository in self.repositories_of(volume, password)? {
+            if repository.key_id.is_some() && repository.has_snapshot(snapshot).await? {
+                return Ok(repository);
+            }
+        }
+
+        self.repository(volume, None)
+    }
+
+    /// The repository that gets the new backups of a volume.
+    pub(super) fn current_repository(
+        &self,
+        volume: &VolumeName,
+        password: &RepositoryPassword,
+    ) -> Result<VolumeRepository, Failure> {
+        let last = password.all().later.last();
+        self.repository(volume, last.map(|password| &*password.key_id))
+    }
+
+    /// The repository of a volume for each password, the oldest first. They need not exist.
+    pub(super) fn repositories_of(
+        &self,
+        volume: &VolumeName,
+        password: &RepositoryPassword,
+    ) -> Result<Vec<VolumeRepository>, Failure> {
+        let mut repositories = vec![self.repository(volume, None)?];
+
+        for later in &password.all().later {
+            repositories.push(self.repository(volume, Some(&later.key_id))?);
+        }
+
+        Ok(repositories)
+    }
+
+    /// The repository of a volume for the password of a backup key, or for the first password. It need not exist. The name
+    /// becomes a path, so only that of a built-in volume is valid.
+    pub(super) fn repository(
+        &self,
+        volume: &VolumeName,
+        key_id: Option<&str>,
+    ) -> Result<VolumeRepository, Failure> {
         if !directories::is_name(volume) {
             return Err(Failure::new(
                 FailureCode::Usage,
@@ -95,7 +167,8 @@ impl VolumeBackupDestination {
 
         Ok(VolumeRepository {
             volume: volume.clone(),
-            tree: BackupFolder(self.0.join(FOLDER).join(volume.as_str())),
+            key_id: key_id.map(str::to_owned),
+            tree: BackupFolder(self.0.join(FOLDER).join(folder_name(volume, key_id))),
         })
     }
 
@@ -113,6 +186,42 @@ impl VolumeRepository {
     /// The directory or URL that restic takes as `--repo`.
     pub fn path(&self) -> &Path {
         &self.tree.0
+    }
+
+    /// The last part of its path.
+    pub fn name(&self) -> String {
+        folder_name(&self.volume, self.key_id.as_deref())
+    }
+
+    /// Whether the passwords include the one that its name asks for. That may still be the password of another cluster.
+    pub fn is_covered_by(&self, password: &RepositoryPassword) -> bool {
+        password.find(self.key_id.as_deref()).is_some()
+    }
+
+    /// Derives the key that opens only this repository. A node gets this key instead of the password.
+    pub(super) fn key(&self, password: &RepositoryPassword) -> Result<RepositoryKey, Failure> {
+        Ok(RepositoryKey::derive(self.own_password(password)?, &self.volume))
+    }
+
+    fn own_password<'a>(&self, password: &'a RepositoryPassword) -> Result<&'a str, Failure> {
+        password.find(self.key_id.as_deref()).ok_or_else(|| {
+            Failure::new(
+                FailureCode::Permission,
+                format!("cannot open {}", self.path().display()),
+            )
+            .why("it was written after the key of the backups was replaced")
+            .fix("pass the newest file of `kontiki backup export-keys` with --keys")
+        })
+    }
+
+    pub(super) async fn has_snapshot(&self, id: &SnapshotId) -> Result<bool, Failure> {
+        let files = self.backup_files().await?;
+        Ok(files.iter().any(|file| file.path.ends_with(id.as_str())))
+    }
+
+    /// Whether it has been created. Some object stores keep listing a folder that has no files.
+    pub(super) async fn exists(&self) -> Result<bool, Failure> {
+        Ok(self.files().await?.iter().any(|file| file.path == "config"))
     }
 
     /// Lists the backups, the oldest first. A repository that does not exist has none.
@@ -159,7 +268,7 @@ impl VolumeRepository {
         };
 
         let task = RepositoryTask::Prepare {
-            password: password.text().to_owned(),
+            password: self.own_password(password)?.to_owned(),
             suspects: suspects.clone(),
         };
 
@@ -211,7 +320,7 @@ impl VolumeRepository {
             RepositoryTask::Snapshots | RepositoryTask::Verify(_) => "read",
         };
 
-        let outcome = server::run(files, &password.key(&self.volume), task, |_| {}).await;
+        let outcome = server::run(files, &self.key(password)?, task, |_| {}).await;
         let what = format!("cannot {verb} {}", self.path().display());
 
         match outcome {
@@ -278,6 +387,13 @@ impl RepositoryStorage for RepositoryFiles {
     }
 }
 
+fn folder_name(volume: &VolumeName, key_id: Option<&str>) -> String {
+    match key_id {
+        Some(key_id) => format!("{volume}.{key_id}"),
+        None => volume.to_string(),
+    }
+}
+
 async fn blocking<T: Send + 'static>(
     tree: &BackupFolder,
     work: impl FnOnce(&BackupFolder) -> io::Result<T> + Send + 'static,
@@ -304,14 +420,54 @@ fn remove_unfinished(tree: &BackupFolder) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use kontiki_backup::passwords::DataPasswords;
+
     use super::*;
+
+    #[tokio::test]
+    async fn a_later_password_has_a_repository_with_another_key() {
+        let dir = tempfile::tempdir().unwrap();
+        let destination = VolumeBackupDestination::new(dir.path());
+        let volume = VolumeName::new("pvc-a");
+        let leaked = RepositoryPassword::new(DataPasswords::parse("first"));
+        let replaced = RepositoryPassword::new(DataPasswords::parse("first\nbackup2x00 second"));
+
+        let earlier = destination.current_repository(&volume, &leaked).unwrap();
+        let later = destination.current_repository(&volume, &replaced).unwrap();
+        earlier.tree.put("snapshots/aa", b"x").unwrap();
+        later.tree.put("snapshots/bb", b"x").unwrap();
+
+        assert_eq!(
+            earlier.key(&replaced).unwrap(),
+            RepositoryKey::derive("first", "pvc-a")
+        );
+        assert_eq!(
+            later.key(&replaced).unwrap(),
+            RepositoryKey::derive("second", "pvc-a")
+        );
+        assert!(later.key(&leaked).is_err());
+
+        let listed = destination.repositories().await.unwrap();
+        assert_eq!(listed.len(), 2);
+        assert!(listed.iter().all(|repository| repository.volume == volume));
+
+        for (id, name) in [("aa", "pvc-a"), ("bb", "pvc-a.backup2x00")] {
+            let id = SnapshotId::new(id);
+            let found = destination.repository_with(&volume, &id, &replaced).await;
+            assert_eq!(found.unwrap().name(), name);
+        }
+    }
 
     #[tokio::test]
     async fn only_what_a_killed_write_has_left_and_the_files_of_restic_are_removed() {
         let dir = tempfile::tempdir().unwrap();
         let destination = VolumeBackupDestination::new(dir.path());
-        assert!(destination.repository(&VolumeName::new("../pvc-a")).is_err());
-        let repository = destination.repository(&VolumeName::new("pvc-a")).unwrap();
+        assert!(
+            destination
+                .repository(&VolumeName::new("../pvc-a"), None)
+                .is_err()
+        );
+        let repository = destination.repository(&VolumeName::new("pvc-a"), None).unwrap();
 
         for path in [
             "config",

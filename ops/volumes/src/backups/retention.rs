@@ -25,6 +25,8 @@ pub(super) enum RepositoryUse {
     Former,
     /// The volume of the repository is deleted.
     Orphaned,
+    /// The repository of a later password has the data for all times from the horizon on.
+    Superseded,
 }
 
 /// The ids of the backups to remove.
@@ -38,8 +40,8 @@ pub(super) fn expired(
     let old = backups.partition_point(|backup| backup.time < horizon);
 
     let removed = match usage {
-        RepositoryUse::Orphaned if old == backups.len() => old,
-        RepositoryUse::Orphaned | RepositoryUse::Former => old.saturating_sub(1),
+        RepositoryUse::Orphaned | RepositoryUse::Superseded if old == backups.len() => old,
+        RepositoryUse::Orphaned | RepositoryUse::Superseded | RepositoryUse::Former => old.saturating_sub(1),
         RepositoryUse::Current(interval) => old
             .saturating_sub(1)
             .min(backups.len().saturating_sub(needed(keep, interval))),
@@ -99,6 +101,8 @@ mod tests {
             (RepositoryUse::Former, 9999, &times[5..]),
             (RepositoryUse::Orphaned, 50, &times[4..]),
             (RepositoryUse::Orphaned, 51, &[]),
+            (RepositoryUse::Superseded, 50, &times[4..]),
+            (RepositoryUse::Superseded, 51, &[]),
         ] {
             assert_eq!(kept(&times, usage, horizon), expected, "{usage:?} {horizon}");
         }

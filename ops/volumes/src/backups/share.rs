@@ -170,7 +170,7 @@ mod tests {
     async fn a_namespace_that_holds_too_much_is_refused_and_the_others_go_on() {
         let dir = tempfile::tempdir().unwrap();
         let destination = VolumeBackupDestination::new(dir.path());
-        let repository = |volume| destination.repository(&VolumeName::new(volume)).unwrap();
+        let repository = |volume| destination.repository(&VolumeName::new(volume), None).unwrap();
 
         let put = async |namespace, volume| {
             let repositories = [repository(volume)];

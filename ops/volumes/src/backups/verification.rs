@@ -177,7 +177,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
 
         let repository = VolumeBackupDestination::new(dir.path())
-            .repository(&VolumeName::new("pvc-a"))
+            .repository(&VolumeName::new("pvc-a"), None)
             .unwrap();
 
         let tree = BackupFolder(repository.path().to_owned());

@@ -13,13 +13,15 @@ use controller_runtime::EventType;
 use futures::future::BoxFuture;
 use jiff::Timestamp;
 use kontiki_backup::folder::{self, Backup};
+use kontiki_backup::passwords::{self, DataPasswords};
 use kontiki_backup::schedule::{is_copy, refuse_in_copy};
 use restore_plan::BackupKind;
 use volume_data::cache::CachedStorage;
 use volume_data::server::{self, RepositoryAccess};
 use volume_data::storage::RepositoryStorage;
 use volume_data::volume_commands::{
-    BackupSource, CommandProgress, ResticSnapshot, TargetDataset, VolumeCommand, VolumeCommandOutcome,
+    BackupSource, CommandProgress, RepositoryKey, ResticSnapshot, TargetDataset, VolumeCommand,
+    VolumeCommandOutcome,
 };
 
 use super::locking::{self, LockPurpose};
@@ -132,12 +134,17 @@ fn back_up_exactly<'a>(
         original::check_destination(context.state(), destination).await?;
         let folder = VolumeBackupDestination::new(destination);
 
+        let password = establish_password(context, &folder, group).await?;
+
         let repositories: Vec<VolumeRepository> = group
             .iter()
-            .map(|volume| folder.repository(&volume.name))
+            .map(|volume| folder.current_repository(&volume.name, &password))
             .collect::<Result<_, _>>()?;
 
-        let password = establish_password(context, &repositories).await?;
+        let keys: Vec<RepositoryKey> = repositories
+            .iter()
+            .map(|repository| repository.key(&password))
+            .collect::<Result<_, _>>()?;
 
         let capacity = group
             .iter()
@@ -145,9 +152,9 @@ fn back_up_exactly<'a>(
             .fold(0, u64::saturating_add);
         let share = NamespaceShare::measure(destination, &first.namespace, &repositories, capacity).await?;
 
-        let source = |volume: &BuiltInVolume| BackupSource {
+        let source = |(volume, key): (&BuiltInVolume, RepositoryKey)| BackupSource {
             place: volume.place.clone(),
-            key: password.key(&volume.name),
+            key,
             tags: [
                 tags(volume, &node, kind),
                 group
@@ -159,7 +166,7 @@ fn back_up_exactly<'a>(
             .concat(),
         };
 
-        let command = VolumeCommand::Backup(group.iter().map(source).collect());
+        let command = VolumeCommand::Backup(group.iter().zip(keys).map(source).collect());
 
         let mut outcome = tokio::select! {
             outcome = append(context, (&node, command), (&repositories, share), &password, progress) => outcome?,
@@ -216,7 +223,8 @@ pub fn snapshots<'a>(
     volume: &'a VolumeName,
 ) -> BoxFuture<'a, Result<Vec<ResticSnapshot>, Failure>> {
     Box::pin(async move {
-        let repository = VolumeBackupDestination::new(destination).repository(volume)?;
+        let folder = VolumeBackupDestination::new(destination);
+        let first = folder.repository(volume, None)?;
         context.check_destination(destination).await?;
 
         // An empty list would end the restore without data while the first server is down.
@@ -228,11 +236,24 @@ pub fn snapshots<'a>(
             );
         }
 
-        if repository.backup_files().await?.is_empty() {
-            return Ok(Vec::new());
+        if let Some(password) = password_for_reading(context).await? {
+            return folder.snapshots(volume, &password).await;
         }
 
-        repository.snapshots(&password_for_reading(context).await?).await
+        // A cluster has no password before its first backup.
+        let mut repositories = vec![first];
+
+        for later in passwords::later(context.keyring()) {
+            repositories.push(folder.repository(volume, Some(&later.key_id))?);
+        }
+
+        for repository in repositories {
+            if !repository.backup_files().await?.is_empty() {
+                return Err(RepositoryPassword::missing());
+            }
+        }
+
+        Ok(Vec::new())
     })
 }
 
@@ -245,8 +266,14 @@ pub fn restore<'a>(
     progress: OnProgress<'a>,
 ) -> BoxFuture<'a, Result<VolumeCommandOutcome, Failure>> {
     Box::pin(async move {
-        let repository = VolumeBackupDestination::new(&source.destination).repository(&source.volume)?;
-        let key = password_for_reading(context).await?.key(&source.volume);
+        let folder = VolumeBackupDestination::new(&source.destination);
+        let password = password_for_reading(context).await?;
+        let password = password.ok_or_else(RepositoryPassword::missing)?;
+
+        let repository = folder
+            .repository_with(&source.volume, &source.snapshot, &password)
+            .await?;
+        let key = repository.key(&password)?;
 
         let command = VolumeCommand::Restore {
             target,
@@ -264,12 +291,10 @@ pub fn restore<'a>(
     })
 }
 
-async fn password_for_reading(context: &VolumeOpsContext) -> Result<RepositoryPassword, Failure> {
+async fn password_for_reading(context: &VolumeOpsContext) -> Result<Option<RepositoryPassword>, Failure> {
     match context.original_password() {
-        Some(text) => Ok(RepositoryPassword::new(&text)),
-        None => RepositoryPassword::read(&context.client)
-            .await?
-            .ok_or_else(RepositoryPassword::missing),
+        Some(text) => Ok(Some(RepositoryPassword::new(DataPasswords::parse(&text)))),
+        None => RepositoryPassword::read(&context.client, Some(context.keyring())).await,
     }
 }
 
@@ -319,19 +344,27 @@ fn node_of(
 /// Creates the password, unless the repositories have backups that need an earlier one.
 async fn establish_password(
     context: &VolumeOpsContext,
-    repositories: &[VolumeRepository],
+    folder: &VolumeBackupDestination,
+    group: &[BuiltInVolume],
 ) -> Result<RepositoryPassword, Failure> {
-    if let Some(password) = RepositoryPassword::read(&context.client).await? {
+    let keyring = Some(context.keyring());
+
+    if let Some(password) = RepositoryPassword::read(&context.client, keyring).await? {
         return Ok(password);
     }
 
-    for repository in repositories {
-        if !repository.backup_files().await?.is_empty() {
+    for volume in group {
+        if !folder
+            .repository(&volume.name, None)?
+            .backup_files()
+            .await?
+            .is_empty()
+        {
             return Err(RepositoryPassword::missing());
         }
     }
 
-    RepositoryPassword::establish(&context.client).await
+    RepositoryPassword::establish(&context.client, keyring).await
 }
 
 async fn append(
