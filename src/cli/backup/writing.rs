@@ -127,7 +127,7 @@ pub(super) fn with_fix_for_credentials(dir: &Path, failure: Failure) -> Failure 
 
     let codes = [FailureCode::Other, FailureCode::Permission, FailureCode::NotFound];
 
-    if names.is_empty() || codes.into_iter().all(|code| failure.code() != code as u8) {
+    if names.is_empty() || !codes.into_iter().any(|code| failure.is(code)) {
         return failure;
     }
 
@@ -151,14 +151,8 @@ fn describe_images(
     json: &mut Value,
     lines: &mut Vec<String>,
 ) -> Result<(), Failure> {
-    let SavedImages { digests, missing } = match saved {
-        Err(failure) if failure.code() == FailureCode::Skew as u8 => {
-            lines.push("pushed images are not included: the server is of an earlier version".to_owned());
-            return Ok(());
-        }
-        saved => saved
-            .inspect_err(|_| lines.push("the objects are saved, but not the pushed images".to_owned()))?,
-    };
+    let SavedImages { digests, missing } =
+        saved.inspect_err(|_| lines.push("the objects are saved, but not the pushed images".to_owned()))?;
 
     lines.extend(match digests.len() {
         0 => None,

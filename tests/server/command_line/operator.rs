@@ -73,6 +73,14 @@ fn no_command_guesses_between_two_clusters(servers: &Servers) -> Result<()> {
         ("member remove s3", ".kube/config", 2),
         ("member list", ".kube/config", 2),
         ("member list", "", 0),
+        ("status", "", 0),
+        ("token list", "", 0),
+        ("cert list", "", 0),
+        ("secrets status", "", 0),
+        ("upgrade status", "", 0),
+        ("volume list", "", 0),
+        // It finds the configured data directory occupied.
+        ("import --kubeconfig .kube/config", "", 7),
         ("token create", "s2.kubeconfig", 0),
     ] {
         let mut command = servers.command(words, kubeconfigs)?;
