@@ -98,7 +98,7 @@ impl IncomingGeneration {
         let generation_bytes = history.retention().bytes / u64::from(super::GENERATIONS);
         let dir = history.dir.as_deref()?;
 
-        if !history.lacks_older() || !history.has_room_for(generation_bytes, history.copied_bytes_max()) {
+        if !history.lacks_older() || !history.has_room_for(generation_bytes) {
             return None;
         }
 
@@ -133,7 +133,7 @@ impl IncomingGeneration {
         let _writing = history.writing.lock();
         let generation = self.generation.clone().expect("a complete copy takes no page");
 
-        if after >= self.wanted() || !history.has_room_for(generation.bytes(), history.copied_bytes_max()) {
+        if after >= self.wanted() || !history.has_room_for(generation.bytes()) {
             return Ok(PageOutcome::NotNeeded);
         }
 
@@ -211,26 +211,28 @@ impl History {
             && self.now_us() - oldest.time_us < micros(self.retention().age)
     }
 
-    /// The size up to which generations are copied. The kept changes of the sender count only together with all of its
-    /// generations, so a member that lacks them also uses the room for growth. Its next write makes that room again.
-    fn copied_bytes_max(&self) -> u64 {
-        let retention = self.retention();
-
-        if self.kept(KeptKind::Deletions).is_some() {
-            retention.fitting_bytes()
-        } else {
-            retention.bytes
-        }
-    }
-
-    /// Whether a limit for all files and the disk allow further files of this size.
-    pub(super) fn has_room_for(&self, bytes: u64, bytes_max: u64) -> bool {
+    /// Whether the history is kept on a disk that has room for more.
+    pub(super) fn can_grow(&self) -> bool {
         self.retention().keeps_any()
             && !self.is_failing()
-            && self.bytes().saturating_add(bytes) <= bytes_max
             && self
                 .dir
                 .as_deref()
                 .is_some_and(|dir| self.free_bytes(dir) >= 2 * FREE_BYTES_MIN)
+    }
+
+    /// Whether the limits and the disk allow a further generation of this size.
+    fn has_room_for(&self, bytes: u64) -> bool {
+        let retention = self.retention();
+
+        // The kept changes of the sender count only together with all of its generations. So a member that lacks them also uses
+        // the room for growth, until its next write.
+        let bytes_max = if self.kept(KeptKind::Deletions).is_some() {
+            retention.fitting_bytes()
+        } else {
+            retention.bytes
+        };
+
+        self.can_grow() && self.bytes().saturating_add(bytes) <= bytes_max
     }
 }

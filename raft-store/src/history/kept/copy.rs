@@ -175,11 +175,12 @@ impl History {
         Ok(page)
     }
 
-    /// Whether the changes of another member fit, and reach up to the oldest generation of this one.
+    /// Whether the changes of another member reach up to the oldest generation of this one. Their size does not count: the sender
+    /// has the same limits, and the next write makes room by removing a generation, which is worth less.
     fn can_use(&self, table: &KeptTable) -> bool {
         self.lacks_older()
             && self.kept(table.kind).is_none()
             && table.until.revision >= self.oldest().revision
-            && self.has_room_for(table.length, self.retention().bytes)
+            && self.can_grow()
     }
 }

@@ -159,7 +159,8 @@ fn a_full_disk_costs_the_oldest_changes_of_the_largest_namespace() {
 /// The state used to compact the changes that waited for the disk, so a start found a gap.
 #[test]
 fn a_restart_after_an_hour_on_a_full_disk_keeps_the_history() {
-    let mut rig = after_a_deletion(AMPLE);
+    let mut rig = Rig::new(AMPLE);
+    rig.put("a", "written");
     rig.history.write();
     rig.fill_disk(0);
     let mut planner = CompactionPlanner::default();
@@ -183,7 +184,7 @@ fn a_restart_after_an_hour_on_a_full_disk_keeps_the_history() {
 
     assert!(rig.history.is_failing());
     rig.restart();
-    assert_eq!(rig.check(), 63);
+    assert_eq!(rig.check(), 61);
 }
 
 #[test]
