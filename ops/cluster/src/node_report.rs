@@ -209,9 +209,10 @@ fn sample(agent_dir: Option<&Path>) -> NodeReport {
     }
 
     if !panicked.is_empty() {
+        let components: Vec<&str> = panicked.into_iter().collect();
         report
             .problems
-            .insert(NodeProblem::Panicked, Vec::from_iter(panicked).join(", "));
+            .insert(NodeProblem::Panicked, components.join(", "));
     }
 
     report
