@@ -215,14 +215,8 @@ impl<'a> ObjectRestore<'a> {
             codec: &KeyringCodec(&self.keyring),
         };
 
-        // The command of an earlier version chooses no id.
-        let id = match self.request.id.as_str() {
-            "" => uuid::Uuid::new_v4().to_string(),
-            id => id.to_owned(),
-        };
-
         let write = LargeWrite {
-            id: &id,
+            id: &self.request.id,
             planned_on: now,
             objects,
             last,
