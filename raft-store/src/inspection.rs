@@ -1,5 +1,6 @@
 //! Looks for missing and truncated files in the directory of a store before it is opened, and changes none of them. Wrong
-//! bytes within a file are found by its checksums when the store is opened.
+//! bytes within a file are found by its checksums when the store is opened. The history is not inspected, because it treats a
+//! damaged part as a gap.
 
 use std::fs::{self, File};
 use std::io::{self, BufReader, Read as _};
@@ -17,15 +18,13 @@ pub fn inspect(dir: &Path) -> Result<(), DamagedStoreFile> {
     let is_snapshot = |path: &PathBuf| path.extension().is_some_and(|extension| extension == "snapshot");
 
     match files(&dir.join(SNAPSHOTS)).filter(is_snapshot).max() {
-        Some(path) if is_cut(&path) => return Err(DamagedStoreFile::of(path, "the snapshot ends early")),
+        Some(path) if is_cut(&path) => Err(DamagedStoreFile::of(path, "the snapshot ends early")),
         None if log.is_some_and(|log| log.is_purged()) => {
             let why = "the log continues a snapshot, and this folder has none";
-            return Err(DamagedStoreFile::of(dir.join(SNAPSHOTS), why));
+            Err(DamagedStoreFile::of(dir.join(SNAPSHOTS), why))
         }
-        _ => {}
+        _ => Ok(()),
     }
-
-    files(&dir.join("history")).try_for_each(|generation| inspect_history(&generation))
 }
 
 /// Inspects the directory of a running store, which has written a snapshot or not. It finds less than [`inspect`], and a file
@@ -82,27 +81,6 @@ fn is_cut(path: &Path) -> bool {
     };
 
     walk().unwrap_or_else(|error| error.kind() == io::ErrorKind::UnexpectedEof)
-}
-
-/// The file `extent` is written as a whole, after the others. A generation that lacks a file may be one that a crash has
-/// left half written or half removed, and is no reason to refuse the start.
-fn inspect_history(generation: &Path) -> Result<(), DamagedStoreFile> {
-    let Ok(extent) = fs::read(generation.join("extent")) else {
-        return Ok(());
-    };
-
-    let is_empty = |name| fs::metadata(generation.join(name)).is_ok_and(|file| file.len() == 0);
-
-    let damaged = match () {
-        () if !extent.ends_with(b"\n") => "extent",
-        () if is_empty("db") => "db",
-        () => return Ok(()),
-    };
-
-    Err(DamagedStoreFile::of(
-        generation.join(damaged),
-        "this part of the history ends early",
-    ))
 }
 
 #[cfg(test)]
@@ -214,26 +192,5 @@ mod tests {
         let store = open(dir).await;
         assert_eq!(store.view().len(), OBJECTS);
         store.shutdown().await;
-    }
-
-    #[test]
-    fn a_cut_part_of_the_history_is_named() {
-        let folder = tempfile::tempdir().expect("a temporary directory");
-        let path = |name: &str| folder.path().join(name);
-
-        for (extent, db, damaged) in [
-            ("3 1 2 3 4\n", "x", None),
-            ("3 1 2 3", "x", Some("extent")),
-            ("3 1 2 3 4\n", "", Some("db")),
-        ] {
-            fs::write(path("extent"), extent)
-                .and_then(|()| fs::write(path("db"), db))
-                .expect("writable");
-
-            assert_eq!(
-                inspect_history(folder.path()).err().map(|damage| damage.path),
-                damaged.map(path)
-            );
-        }
     }
 }

@@ -200,26 +200,13 @@ impl CheckedDataDir {
     }
 
     fn damaged_store(&self, damage: &DamagedStoreFile) -> Failure {
-        let history = self.dir.join("history");
-
-        let otherwise = if damage.path.starts_with(&history) {
-            let command = command_line!("rm -r {}", history);
-            format!("or discard the earlier versions of objects that this server has: {command}")
-        } else {
-            let member = match self.member().or_else(|| read_member(&self.dir)) {
-                Some(id) => id.to_string(),
-                None => "ID".to_owned(),
-            };
-
-            let move_away = command_line!("mv {0} {0}.damaged", self.dir);
-            let remove = command_line!("kontiki member remove {}", member);
-
-            format!(
-                "or move the data away: {move_away}\n\
-                 then, for one of several servers: `{remove}` on another one, and start this one with --join\n\
-                 for the only server: kontiki restore --cluster"
-            )
+        let member = match self.member().or_else(|| read_member(&self.dir)) {
+            Some(id) => id.to_string(),
+            None => "ID".to_owned(),
         };
+
+        let move_away = command_line!("mv {0} {0}.damaged", self.dir);
+        let remove = command_line!("kontiki member remove {}", member);
 
         let is_missing = !damage.path.is_file();
 
@@ -230,7 +217,10 @@ impl CheckedDataDir {
         };
 
         unusable(&what, is_missing).why(&damage.why).fix(format!(
-            "put it back as it was when this server stopped; an older copy is not safe\n{otherwise}"
+            "put it back as it was when this server stopped; an older copy is not safe\n\
+             or move the data away: {move_away}\n\
+             then, for one of several servers: `{remove}` on another one, and start this one with --join\n\
+             for the only server: kontiki restore --cluster"
         ))
     }
 

@@ -91,8 +91,15 @@ impl HistoryGeneration {
         dir.join(format!("{:020}", until.0))
     }
 
+    /// `None` for a generation that is incomplete or damaged.
     pub(super) fn read_extent(dir: &Path) -> Option<RevisionRange> {
         let text = fs::read_to_string(dir.join(EXTENT)).ok()?;
+        let database_bytes = fs::metadata(dir.join("db")).ok()?.len();
+
+        // sled would begin an empty database, in which no object seems to have changed.
+        if database_bytes == 0 || !text.ends_with('\n') {
+            return None;
+        }
 
         let mut numbers = ["3 ", "2 ", "1 "]
             .iter()

@@ -65,10 +65,21 @@ fn check_after_gap(rig: &mut Rig) {
 }
 
 #[test]
-fn the_deletions_before_a_missing_generation_stay() {
-    for missing in [1, 2] {
+fn the_deletions_before_a_missing_or_damaged_file_stay() {
+    for (generation, file, content) in [
+        (1, "extent", None),
+        (1, "extent", Some("3 9 1 12 1")),
+        (1, "db", None),
+        (2, "db", Some("")),
+    ] {
         let (mut rig, folders) = with_three_generations();
-        fs::remove_dir_all(&folders[missing]).unwrap();
+        let path = folders[generation].join(file);
+
+        match content {
+            Some(content) => fs::write(path, content).unwrap(),
+            None => fs::remove_file(path).unwrap(),
+        }
+
         rig.restart();
         check_after_gap(&mut rig);
     }
