@@ -95,6 +95,8 @@ async fn upgrade(versions: Versions) -> Result<()> {
         .await
         .context("after the return to the old version")?;
 
+    writes_a_backup(&cluster[0], &versions.old)?;
+    writes_a_backup(&cluster[1], &versions.new)?;
     serves_the_preview(&cluster, &versions.new).await?;
     let reason = format!("at {}:6444 supports feature level {OLD_LEVEL}", Hosts::address(1));
     refuses_to_commit(&cluster, &versions.new, 2, &reason)?;
