@@ -3,6 +3,7 @@
 //! `released.tar.gz` has backups that name no history, and keys that were created for them. Its cluster wrote the ConfigMaps
 //! `archived` and `abandoned`, was restored to the state between them, and wrote `restored`. Its schedule names the working directory.
 
+mod boot;
 mod destinations;
 mod disks;
 mod entrance;
@@ -58,6 +59,19 @@ fn exported_keys_open_all_later_backups() -> Result<()> {
     play(
         &Hosts::make(1)?,
         keys::a_file_of_the_released_version_outlasts_all_rotations,
+    )
+}
+
+#[test]
+fn the_ways_back_lead_across_a_boot() -> Result<()> {
+    if let Some(reason) = Hosts::unfit() {
+        skipped::report!("{reason}");
+        return Ok(());
+    }
+
+    play(
+        &Hosts::make(1)?,
+        boot::the_history_and_the_backups_span_the_skipped_revisions,
     )
 }
 
