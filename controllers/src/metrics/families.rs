@@ -98,7 +98,7 @@ impl MetricFamilies {
                     .iter()
                     .copied()
                     .zip(values.iter().map(String::as_str));
-                family.add(&Vec::from_iter(labels), value);
+                family.add(&labels.collect::<Vec<_>>(), value);
             }
         }
     }

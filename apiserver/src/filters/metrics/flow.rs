@@ -207,7 +207,7 @@ fn utilization(levels: &[SeatMetrics], out: &mut Scrape) {
 
         for (phase, select) in series {
             for seats in levels {
-                let mut labels = Vec::from_iter(phase.map(|phase| ("phase", phase)));
+                let mut labels: Vec<_> = phase.iter().map(|phase| ("phase", *phase)).collect();
                 labels.push(("priority_level", &seats.level));
                 let histogram = select(&seats.utilization);
                 family.add_buckets(&labels, histogram.bounds, &histogram.buckets, histogram.sum);

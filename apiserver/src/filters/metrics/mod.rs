@@ -459,7 +459,8 @@ impl RequestMetrics {
         }
 
         for (values, count) in running {
-            family.add(&Vec::from_iter(LABELS.into_iter().zip(values)), count);
+            let labels: Vec<_> = LABELS.into_iter().zip(values).collect();
+            family.add(&labels, count);
         }
 
         drop(table);
