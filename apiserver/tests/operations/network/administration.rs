@@ -49,7 +49,7 @@ async fn code(client: &mut Client, line: &str, token: &str) -> u16 {
     client
         .send(line, &[("authorization", &bearer)], "")
         .await
-        .unwrap()
+        .expect("a response")
         .0
 }
 
