@@ -426,15 +426,11 @@ async fn an_agent_from_before_the_previous_release_is_refused() {
     assert_says(&refusal, "no release before 0.5.0 can run beside these servers");
 
     // As in the data of an older cluster, or in its backup.
-    must(&admin, 201, "POST", "/api/v1/nodes", &node(outdated)).await;
-    must(&agent, 403, "PUT", "/api/v1/nodes/n/status", &node(outdated)).await;
-    must(&agent, 200, "PUT", "/api/v1/nodes/n", &node(outdated)).await;
-    must(
-        &agent,
-        200,
-        "PUT",
-        "/api/v1/nodes/n/status",
-        &node("v1.36.1+kontiki.0.5.0"),
-    )
-    .await;
+    let stored = must(&admin, 201, "POST", "/api/v1/nodes", &node(outdated)).await;
+    let refusal = must(&agent, 403, "PUT", "/api/v1/nodes/n/status", &stored).await;
+    assert_says(&refusal, "its agent runs v1.36.1+kontiki.0.4.0");
+
+    let mut upgraded = must(&agent, 200, "PUT", "/api/v1/nodes/n", &stored).await;
+    upgraded["status"]["nodeInfo"]["kubeletVersion"] = json!("v1.36.1+kontiki.0.5.0");
+    must(&agent, 200, "PUT", "/api/v1/nodes/n/status", &upgraded).await;
 }
