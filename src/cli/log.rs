@@ -11,7 +11,7 @@ use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
 
 /// The crates of this project, as targets of log messages. A filter matches the beginning of a target, so `kontiki` also selects
 /// the crates in `ops/`, whose names begin with it.
-const OWN: [&str; 31] = [
+const OWN: [&str; 33] = [
     "kontiki",
     "access",
     "acme",
@@ -33,6 +33,7 @@ const OWN: [&str; 31] = [
     "mvcc",
     "netproxy",
     "ingress",
+    "node_problems",
     "nodeagent",
     "panics",
     "process_metrics",
@@ -41,6 +42,7 @@ const OWN: [&str; 31] = [
     "restore_plan",
     "schema",
     "tasks",
+    "text_file",
     "values",
     "volume_data",
 ];

@@ -113,7 +113,7 @@ impl BackupState {
             .expecting_encryption(expects_encryption);
 
         let mut loaded = with_progress_line(progress, |sink| reader.load(None, at, sink))?;
-        let mut warnings = Vec::from_iter(reader.unauthenticated());
+        let mut warnings: Vec<_> = reader.unauthenticated().into_iter().collect();
 
         if let Some(keys) = &keys {
             keys.check(loaded.state.view())?;
