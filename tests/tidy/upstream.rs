@@ -35,6 +35,7 @@ const MIRRORS: [(&str, &[&str]); 6] = [
             "connections",
             "form",
             "joining",
+            "key_secrets",
             "node_claims",
             "options",
             "rehearsal",

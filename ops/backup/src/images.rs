@@ -169,7 +169,8 @@ impl ImageKey {
 
     /// The key of the cluster with this state and these keys, if it has a password.
     pub fn in_state(view: &View, keyring: &Keyring) -> Option<Self> {
-        let secret = crate::request::open(&view.find("secrets", SYSTEM, SECRET)?.object, Some(keyring))?;
+        let entry = view.find("secrets", SYSTEM, SECRET)?;
+        let secret = apiserver::stored::decode(&entry.object, Some(keyring)).ok()?;
         let first = passwords::in_secret(&secret)?;
 
         Some(Self::derive(&DataPasswords::new(first, Some(keyring))))
