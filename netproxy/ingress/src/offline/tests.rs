@@ -10,33 +10,22 @@ use crate::control::ingress_class;
 const GROUP: &str = "gateway.networking.k8s.io";
 
 impl OfflineIngress {
-    /// Like [`OfflineIngress::backend`], on a node that knows only the fields of the first version.
-    pub(crate) fn backend_of_earlier_version(&self, host: &str, path: &str) -> Option<String> {
-        fn strip(value: &mut serde_json::Value) {
-            let known = "age listeners routes door host is_tls places rules matches backends kind path service port weight";
-
-            if let Some(fields) = value.as_object_mut() {
-                fields.retain(|name, _| known.split(' ').any(|known| known == name));
-                fields.values_mut().for_each(strip);
-            }
-
-            value.as_array_mut().into_iter().flatten().for_each(strip);
-        }
-
-        let earlier = Self::default();
+    /// Upgrade from 0.5.0: like [`OfflineIngress::backend`], with the backends where its leader puts those of a protected rule.
+    pub(crate) fn backend_under_previous_leader(&self, host: &str, path: &str) -> Option<String> {
+        let node = Self::default();
 
         for secret in self.planner.caches[&PlanInputKind::CompiledConfig].all() {
-            let mut stored = serde_json::from_str(&secret.decoded(KEY)).unwrap();
-            strip(&mut stored);
+            let mut stored: CompiledConfig = serde_json::from_str(&secret.decoded(KEY)).unwrap();
 
-            earlier.table.replace(
-                &secret.metadata.name,
-                &CompiledConfig::default(),
-                serde_json::from_value(stored).unwrap(),
-            );
+            for rule in stored.routes.iter_mut().flat_map(|route| &mut route.rules) {
+                rule.withheld = Some(std::mem::take(&mut rule.backends));
+            }
+
+            node.table
+                .replace(&secret.metadata.name, &CompiledConfig::default(), stored);
         }
 
-        earlier.backend(host, path)
+        node.backend(host, path)
     }
 }
 

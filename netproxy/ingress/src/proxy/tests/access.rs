@@ -154,15 +154,6 @@ async fn a_protection_that_cannot_be_applied_closes_the_rules() {
             "503 and cannot be applied",
             annotations,
         );
-
-        assert_eq!(
-            cluster
-                .objects
-                .backend_of_earlier_version("x.example", "/admin")
-                .unwrap(),
-            "",
-            "{annotations}"
-        );
     }
 
     assert_eq!(cluster.count(""), 0);
@@ -229,35 +220,27 @@ async fn what_is_meant_for_https_is_not_served_over_http() {
     cluster.check(&[("/", "308")]).await;
 }
 
+/// Upgrade from 0.5.0.
 #[tokio::test]
-async fn nodes_of_an_earlier_version_serve_no_protected_rule() {
+async fn a_protected_rule_of_the_previous_leader_has_its_backends() {
+    let mut cluster = with_users().await;
+    assert_eq!(cluster.ingress("a/i", "x.example/admin to next", BASIC), "");
+
+    let backend = cluster
+        .objects
+        .backend_under_previous_leader("x.example", "/admin/a");
+
+    assert_eq!(backend.as_deref(), Some("a/next"));
+}
+
+#[tokio::test]
+async fn a_protected_ingress_that_outgrows_its_configuration_is_closed() {
     let mut cluster = with_users().await;
     cluster.ingress("a/open", ROOT, "");
-
-    for (annotations, backend) in [
-        (BASIC, ""),
-        ("auth-url=http://web.a.svc/auth", ""),
-        ("auth-tls-secret=tls", ""),
-        ("denylist-source-range=127.0.0.2", ""),
-        ("limit-rps=1", ""),
-        ("backend-protocol=HTTPS", ""),
-        ("rewrite-target=/", ""),
-        (
-            "whitelist-source-range=0.0.0.0/0,::/0; proxy-read-timeout=5",
-            "a/next",
-        ),
-    ] {
-        assert_eq!(cluster.ingress("a/i", "x.example/admin to next", annotations), "");
-
-        assert_eq!(
-            cluster
-                .objects
-                .backend_of_earlier_version("x.example", "/admin/a")
-                .unwrap(),
-            backend,
-            "{annotations}"
-        );
-    }
+    assert_eq!(
+        cluster.ingress("a/i", "x.example/admin to next", "proxy-read-timeout=5"),
+        ""
+    );
 
     let too_many = format!("x.example/{} to web, ", "a".repeat(100_000)).repeat(11);
     expect(&cluster.ingress("a/i", &too_many, BASIC), "SyncFailed", "");
