@@ -169,7 +169,7 @@ new_token=$(token)
 python3 -c 'import json
 old, new = (json.load(open(name)) for name in ["keys", "keys-of-copy"])
 same = [name for name in old if old[name] == new[name]]
-assert same == ["cluster.json"], same'
+assert same == ["cluster.json", "encryptsBackups"], same'
 kubectl get secrets,configmaps -A -o json >published
 if grep -qF -e "$(sed -n 3p original/server/pki/ca.crt)" -e "$(printf %s "$old_token" | base64 -w 0)" published; then false; fi
 kubectl -n kube-system get secret front-proxy-ca -o 'jsonpath={.data}' >proxy-of-copy
