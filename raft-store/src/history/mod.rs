@@ -12,10 +12,12 @@
 //! ```
 
 mod aging;
+mod bridge;
 mod copy;
 mod generation;
 mod index;
 mod kept;
+mod kept_copy;
 mod mark;
 mod older;
 mod reader;
@@ -34,14 +36,15 @@ use mvcc::{Change, Revision, StoreState};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
-use crate::env::{Clock, Env};
+use crate::env::Clock;
 use crate::machine::PublishedState;
 use crate::volume::MountedFileSystem;
 use aging::DateOffsets;
+pub(crate) use bridge::HistoryBridge;
 pub(crate) use copy::{IncomingGeneration, PageOutcome};
 use generation::{HistoryGeneration, RevisionRange};
-pub(crate) use kept::IncomingKept;
 use kept::{KeptChanges, KeptKind};
+pub(crate) use kept_copy::IncomingKept;
 pub use mark::RevisionTime;
 use reader::OlderHistory;
 pub use reader::{HistoryReader, HistoryScope, ReadMeter};
@@ -139,9 +142,10 @@ enum WriteOutcome {
 
 impl History {
     pub(crate) fn open(dir: Option<PathBuf>, shared: Arc<PublishedState>, clock: Arc<dyn Clock>) -> Self {
-        let inventory = dir.as_deref().map(HistoryInventory::read).unwrap_or_default();
+        let mut inventory = dir.as_deref().map(HistoryInventory::read).unwrap_or_default();
 
-        if dir.is_some() {
+        if let Some(dir) = &dir {
+            inventory.cross_bridge(dir, &shared.state());
             shared.unread.subscribe();
         }
 
@@ -247,33 +251,6 @@ impl History {
     /// Returns when other members may have history that this one lacks and could keep.
     pub(crate) async fn shortened(&self) {
         self.shortened.notified().await;
-    }
-
-    /// Continues the history of a stopped member at a later revision that has the same objects as its last state.
-    pub(crate) fn bridge(dir: PathBuf, last: StoreState, next: Revision) {
-        let Env { clock, hash_seed, .. } = Env::system();
-        let revision = last.revision();
-        let history = Self::open(Some(dir), PublishedState::new(last, hash_seed), clock);
-
-        // The running server applies its limits.
-        history.retain(HistoryRetention {
-            age: Duration::MAX,
-            bytes: u64::MAX,
-        });
-
-        {
-            let (mut inventory, _) = history.look();
-            inventory.is_alone = true;
-
-            // Files that are ahead of the log describe changes that are lost. The next start finds a gap.
-            let Some(seen) = inventory.seen.as_mut().filter(|seen| seen.revision == revision) else {
-                return;
-            };
-
-            seen.revision = next;
-        }
-
-        history.write();
     }
 
     /// Follows the state and writes its changes. Never returns.

@@ -636,7 +636,7 @@ fn a_page_with_other_revisions_than_the_wanted_ones_is_refused() {
 
 #[test]
 fn a_bridge_keeps_every_state_unless_the_files_are_ahead_of_the_log() {
-    for is_ahead in [false, true] {
+    for (is_ahead, is_interrupted) in [(false, false), (false, true), (true, false)] {
         let mut rig = veteran();
         rig.history.write();
         rig.put("a", "only in the log");
@@ -650,16 +650,14 @@ fn a_bridge_keeps_every_state_unless_the_files_are_ahead_of_the_log() {
 
         rig.restart();
         let next = Revision(1_000_000);
-        History::bridge(rig.dir.path().join("history"), last.clone(), next);
+        let bridge = HistoryBridge::begin(rig.dir.path().join("history"), &last, next);
+        let skipped = StoreState::restored(0, next, next, last.view().entries().cloned(), []);
 
-        rig.machine.replace(StoreState::restored(
-            0,
-            next,
-            next,
-            last.view().entries().cloned(),
-            [],
-        ));
+        if !is_interrupted {
+            bridge.finish(&skipped);
+        }
 
+        rig.machine.replace(skipped);
         rig.restart();
         rig.put("a", "new");
         assert_eq!(rig.check(), if is_ahead { 1 } else { 42 });

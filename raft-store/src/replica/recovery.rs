@@ -20,7 +20,7 @@ use super::snapshot::{SnapshotContents, SnapshotStorage};
 use super::tail::LogTail;
 use super::types::{LogId, Membership, RaftNode, StoredMembership, Vote};
 use crate::env::HashSeed;
-use crate::history::{self, History};
+use crate::history::{self, HistoryBridge};
 use crate::log::{DiskLog, LogBackend as _, LogOp};
 use crate::machine::StateMachine;
 use crate::member_id::MemberId;
@@ -230,6 +230,8 @@ impl StoppedMember {
 
         let position = convert::read_position(next);
         let contents = self.alone(id, position, revision)?;
+        let history = self.history.take();
+        let bridge = history.map(|dir| HistoryBridge::begin(dir, self.state(), revision));
         self.snapshots.save(&contents)?;
 
         self.log.commit(vec![
@@ -240,9 +242,8 @@ impl StoppedMember {
             },
         ])?;
 
-        // Last, because a history that is ahead of the state would miss the next changes.
-        if let Some(history) = self.history {
-            History::bridge(history, self.contents.state, revision);
+        if let Some(bridge) = bridge {
+            bridge.finish(&contents.state);
         }
 
         Ok(revision)

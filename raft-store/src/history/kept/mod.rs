@@ -12,7 +12,7 @@
 //! have created its object and written it, so a reader can tell whether a change is missing, and refuses then. What is kept
 //! therefore decides what can be read, but never makes a result wrong.
 
-mod copy;
+mod download;
 mod files;
 mod kind;
 mod shares;
@@ -25,7 +25,7 @@ use mvcc::{ChangeKind, Key, Revision, View};
 use super::generation::{HistoryGeneration, RevisionRange};
 use super::mark::RevisionTime;
 use super::record::{HistoryRecord, RecentChange};
-pub(crate) use copy::IncomingKept;
+pub(super) use download::KeptDownload;
 pub(super) use files::{KeptChanges, KeptDraft, KeptLimits, remove};
 pub(super) use kind::KeptKind;
 pub(super) use shares::{ChangeGroup, NAMESPACES};
