@@ -193,9 +193,12 @@ async fn set_rules(rules: &[Vec<RichRule>; 2]) -> io::Result<bool> {
     Ok(true)
 }
 
-/// `firewall-cmd` names the cause of a failure in its output, which the error quotes.
+/// `firewall-cmd` names the cause of a failure in its output, which the error quotes. If a policy disappears after it has been
+/// looked up, the message is that of D-Bus about its object.
 fn is_unknown_policy(error: &io::Error) -> bool {
-    error.to_string().contains("INVALID_POLICY")
+    let output = error.to_string();
+
+    output.contains("INVALID_POLICY") || output.contains("FirewallD1.config.policy\" doesn't exist")
 }
 
 /// Returns the running zones, and a setting that differs from the permanent ones.
@@ -265,4 +268,27 @@ async fn call(words: &[&str]) -> io::Result<String> {
     let output = tokio::time::timeout(CALL_MAX, feed(command.env("LC_ALL", "C").args(words), "")).await;
     let output = output.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
     output.map_err(|error| io::Error::other(format!("firewall-cmd {}: {error}", words[0])))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_policy_that_disappears_during_a_call_is_unknown() {
+        for (output, is_unknown) in [
+            ("Error: INVALID_POLICY: kontiki-input", true),
+            (
+                r#"Error: Method "getSettings" with signature "" on interface "org.fedoraproject.FirewallD1.config.policy" doesn't exist"#,
+                true,
+            ),
+            ("FirewallD is not running", false),
+        ] {
+            assert_eq!(
+                is_unknown_policy(&io::Error::other(output)),
+                is_unknown,
+                "{output}"
+            );
+        }
+    }
 }
