@@ -128,6 +128,8 @@ backward() {
 commit() {
     kontiki upgrade commit
     gives 7 'the upgrade is committed' rollback
+    # Upgrade from 0.5.0: it has not recorded its export. The restores below still use the file that it wrote.
+    kontiki backup export-keys /run/keys-after-commit.json
     intact
     touch "$shared/stop"
     eventually test -e "$shared/inserted"
