@@ -161,7 +161,11 @@ fn restrict_token(request: &mut PluginRequest<'_>, csr: &Tree) -> ApiResult<()> 
     let verified =
         request::parse(csr).map_err(|text| refuse(request, csr, format!("failed to parse CSR: {text}")))?;
 
-    joining::refusal(request, &verified).map_or(Ok(()), |text| Err(refuse(request, csr, text)))
+    if let Some(text) = joining::refusal(request, &verified) {
+        return Err(refuse(request, csr, text));
+    }
+
+    Ok(())
 }
 
 /// A part of NodeRestriction: a node requests the certificates of nodes for its own name only.

@@ -74,14 +74,15 @@ pub(super) fn tolerate_resources(request: &PluginRequest<'_>, pod: &mut Tree) {
 pub(super) fn limit_anti_affinity(request: &PluginRequest<'_>, pod: &Tree) -> ApiResult<()> {
     const TERMS: &str = "spec.affinity.podAntiAffinity.requiredDuringSchedulingIgnoredDuringExecution";
 
+    if !writes(request, "pods") {
+        return Ok(());
+    }
+
     let mut keys = tree::list_at(pod, TERMS)
         .iter()
         .map(|term| tree::str_at(term, "topologyKey"));
 
-    match keys
-        .find(|key| *key != HOSTNAME)
-        .filter(|_| writes(request, "pods"))
-    {
+    match keys.find(|key| *key != HOSTNAME) {
         None => Ok(()),
         Some(key) => {
             let text = format!(
@@ -132,7 +133,11 @@ pub(super) fn refuse_privileged(request: &PluginRequest<'_>, object: &Tree) -> A
         _ => return Ok(()),
     };
 
-    let Some(spec) = tree::at(object, place).filter(|_| request.sub != kinds::Subresource::Status) else {
+    if request.sub == kinds::Subresource::Status {
+        return Ok(());
+    }
+
+    let Some(spec) = tree::at(object, place) else {
         return Ok(());
     };
 

@@ -169,7 +169,8 @@ fn template(request: &PluginRequest<'_>, object: &Tree) -> ApiResult<()> {
 
     let namespace = tree::str_at(object, "metadata.namespace");
 
-    if let (Some(policy), Some(template)) = (policy_of(request, namespace), tree::at(object, path))
+    if let Some(policy) = policy_of(request, namespace)
+        && let Some(template) = tree::at(object, path)
         && !is_exempt(request, namespace, template)
     {
         let subject = CheckedPod::of(template);

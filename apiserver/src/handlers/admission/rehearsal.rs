@@ -43,7 +43,11 @@ pub(super) fn validate(request: &PluginRequest<'_>, object: &Tree, old: Option<&
     let forbidden = |why: String| ApiError::forbidden(&request.kind.group_resource, name(), why);
 
     if request.is_core("configmaps") && request.context.namespace() == "kube-system" && name() == NAME {
-        return refusal_of_mark(request, object, old).map_or(Ok(()), |why| Err(forbidden(why)));
+        if let Some(why) = refusal_of_mark(request, object, old) {
+            return Err(forbidden(why));
+        }
+
+        return Ok(());
     }
 
     let reach = request.context.server.reach();
@@ -96,9 +100,11 @@ fn refusal_of_mark(request: &PluginRequest<'_>, object: &Tree, old: Option<&Tree
         .unwrap_or_default()
         .trim();
 
-    let after = object["data"][SETTING]
-        .as_str()
-        .filter(|_| request.operation != AdmissionOperation::Delete);
+    let after = if request.operation == AdmissionOperation::Delete {
+        None
+    } else {
+        object["data"][SETTING].as_str()
+    };
 
     if after.unwrap_or_default().trim() == before {
         return None;

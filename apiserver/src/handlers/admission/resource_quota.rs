@@ -54,12 +54,14 @@ pub(super) fn validate(request: &mut PluginRequest<'_>, object: &Tree, old: Opti
         namespace,
     };
 
+    let is_update = request.operation == AdmissionOperation::Update;
+
     let write = QuotaRequest {
         group: &resource.group,
         plural: &resource.plural,
         sub: request.sub,
         object,
-        old: old.filter(|_| request.operation == AdmissionOperation::Update),
+        old: if is_update { old } else { None },
         related: &related,
         now: request.context.now,
     };

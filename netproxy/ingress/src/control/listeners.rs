@@ -120,7 +120,11 @@ impl<'a> CheckedListener<'a> {
             return;
         }
 
-        let (Some(listener), Some(secret)) = (&self.config, &self.secret) else {
+        let Some(listener) = &self.config else {
+            return;
+        };
+
+        let Some(secret) = &self.secret else {
             return;
         };
 
