@@ -203,6 +203,12 @@ pub(super) fn difference(report: &Value) -> String {
     )];
 
     for field in items(&report["fields"]) {
+        if field["diff"].is_object() {
+            lines.push(format!("  {}:", cell(&field["path"])));
+            lines.extend(changed_lines(&field["diff"]));
+            continue;
+        }
+
         let values = [('-', &field["from"]), ('+', &field["to"])]
             .into_iter()
             .filter(|(_, value)| !value.is_null());
@@ -212,6 +218,25 @@ pub(super) fn difference(report: &Value) -> String {
 
     lines.extend(more_fields(report));
     lines.join("\n")
+}
+
+/// The unified diff of a file.
+fn changed_lines(diff: &Value) -> Vec<String> {
+    let mut lines = Vec::new();
+
+    for line in items(&diff["lines"]).iter().filter_map(Value::as_str) {
+        // A tab is the only control character that the terminal may act on.
+        let parts: Vec<String> = line.split('\t').map(safe).collect();
+        lines.push(parts.join("\t"));
+    }
+
+    if let Some(count @ 1..) = diff["moreLines"].as_u64() {
+        lines.push(format!(
+            "{count} more lines are not listed; kontiki get --at shows whole versions"
+        ));
+    }
+
+    lines
 }
 
 /// What a report that has reached its size limit leaves out.
@@ -239,6 +264,13 @@ fn summary(version: &Value) -> String {
     fields.sort_by_key(|field| cell(&field["path"]).starts_with("metadata.annotations"));
 
     let field = |field: &&Value| {
+        let diff = &field["diff"];
+
+        if diff.is_object() {
+            let path = cell(&field["path"]);
+            return format!("{path} (lines: -{} +{})", diff["removed"], diff["added"]);
+        }
+
         format!(
             "{} {} → {}",
             cell(&field["path"]),
@@ -308,4 +340,28 @@ fn notes(report: &Value) -> String {
         "\n{conflicts}{hidden}{more}{cut}\nhistory reaches back to {}",
         time(&report["since"]["time"])
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use json_tree::json;
+
+    #[test]
+    fn a_changed_file_is_shown_by_its_lines() {
+        let diff =
+            json!({"lines": ["@@ -1 +1 @@", "-\tfast", "+\tsafe"], "moreLines": 0, "removed": 1, "added": 1});
+
+        let report = json!({
+            "change": "updated", "from": {"revision": 1, "exists": true}, "to": {"revision": 2, "exists": true},
+            "fields": [{"path": "data.file", "from": "(1389 bytes)", "to": "(1389 bytes)", "diff": diff}],
+        });
+
+        assert_eq!(
+            difference(&report),
+            "--- revision 1\n+++ revision 2\n  data.file:\n@@ -1 +1 @@\n-\tfast\n+\tsafe"
+        );
+
+        assert_eq!(summary(&report), "data.file (lines: -1 +1)");
+    }
 }

@@ -139,6 +139,33 @@ async fn the_writers_of_a_field_are_named_and_so_are_two_that_fight() {
 }
 
 #[tokio::test]
+async fn a_changed_file_is_compared_by_lines_unless_it_is_secret() {
+    let (_, admin) = server().await;
+    let file = |last: &str| format!("{}{last}\n", "listen 80;\n".repeat(200));
+
+    for (path, field, lines) in [
+        (MAPS, "data", json!(["-fast", "+safe"])),
+        (SECRETS, "stringData", json!([])),
+    ] {
+        let mut object = json!({"metadata": {"name": "one"}});
+        object[field] = json!({"file": file("fast")});
+        let first = revision(&must(&admin, 201, "POST", path, &object).await);
+
+        object[field] = json!({"file": file("safe")});
+        must(&admin, 200, "PATCH", &format!("{path}/one"), &object).await;
+
+        let diff = get(&admin, &format!("{path}/one?history=diff&from=rev:{first}")).await;
+        let versions = get(&admin, &format!("{path}/one?history=versions")).await;
+        assert_eq!(diff["fields"], versions["versions"][0]["fields"]);
+
+        let all = diff["fields"][0]["diff"]["lines"].as_array();
+        let texts = all.into_iter().flatten().filter_map(Value::as_str);
+        let changed: Vec<&str> = texts.filter(|line| line.starts_with(['-', '+'])).collect();
+        assert_eq!(json!(changed), lines, "{path}");
+    }
+}
+
+#[tokio::test]
 async fn the_past_needs_the_permissions_of_the_present_and_reports_hide_secrets() {
     let (api, admin) = server().await;
     let user = limited(&api, &admin, &["get", "list"]).await;

@@ -11,7 +11,7 @@ use std::sync::LazyLock;
 use values::budget;
 
 /// Longest value that a report contains, in bytes of JSON.
-const VALUE_BYTES_MAX: usize = 1024;
+pub(super) const VALUE_BYTES_MAX: usize = 1024;
 
 /// Gives the paths their ids. It is random, so that a client cannot choose two paths with the same id.
 static IDS: LazyLock<RandomState> = LazyLock::new(RandomState::new);
@@ -145,17 +145,43 @@ impl FieldDiff<'_> {
         budget::path(name.trim_start_matches('.').to_owned())
     }
 
-    /// A value as a report shows it. Reports about Secrets are pasted into tickets, so they contain no values of their data, nor
-    /// of annotations, in which kubectl repeats the data.
+    /// A value as a report shows it.
     pub(super) fn shown(&self, value: Option<&Tree>, is_secret: bool) -> Tree {
         let Some(value) = value else { return Tree::Null };
+
+        if self.is_hidden(is_secret) {
+            return json!("(hidden)");
+        }
+
         let bytes = value.to_string().len();
 
+        if bytes > VALUE_BYTES_MAX {
+            json!(format!("({bytes} bytes)"))
+        } else {
+            value.clone()
+        }
+    }
+
+    /// Whether a report may compare the two values line by line. Base64 says nothing to a reader, and kubectl's annotation
+    /// repeats the other fields.
+    pub(super) fn is_readable(&self, is_secret: bool) -> bool {
+        let is_noise = self.path.iter().any(|element| {
+            matches!(
+                &**element,
+                "f:binaryData" | "f:kubectl.kubernetes.io/last-applied-configuration"
+            )
+        });
+
+        !is_noise && !self.is_hidden(is_secret)
+    }
+
+    /// Reports about Secrets are pasted into tickets, so they contain no values of their data, nor of annotations, in which
+    /// kubectl repeats the data.
+    fn is_hidden(&self, is_secret: bool) -> bool {
         match self.path {
-            [first, ..] if is_secret && &**first == "f:data" => json!("(hidden)"),
-            [_, second, ..] if is_secret && &**second == "f:annotations" => json!("(hidden)"),
-            _ if bytes > VALUE_BYTES_MAX => json!(format!("({bytes} bytes)")),
-            _ => value.clone(),
+            [first, ..] if &**first == "f:data" => is_secret,
+            [_, second, ..] if &**second == "f:annotations" => is_secret,
+            _ => false,
         }
     }
 }

@@ -9,6 +9,7 @@ pub(crate) mod disclosure;
 mod fields;
 mod horizon;
 mod items;
+mod lines;
 mod moment;
 mod object;
 pub(crate) mod reach;

@@ -28,6 +28,9 @@ const VERSIONS_MAX: usize = 1000;
 const EXAMINED_MAX: usize = 10_000;
 /// Number of fields that are listed for one version.
 const FIELDS_MAX: usize = 50;
+/// Number of lines that are listed for a changed file: in a comparison of two moments, and in each of many versions.
+const DIFF_LINES_MAX: usize = 2000;
+const VERSION_LINES_MAX: usize = 40;
 /// The weight of the versions that one request decodes, and its time for them. Those of a node in a week weigh 300 MiB.
 const EXAMINED_WEIGHT_MAX: usize = 512 << 20;
 const EXAMINING_MAX: Duration = Duration::from_secs(20);
@@ -102,16 +105,25 @@ pub(crate) fn changed_fields(
     let mut lines = ReportFields::default();
 
     fields::differences(&kind.schema, old, new, &mut |field| {
-        lines.add(usize::MAX, || shown(kind, field));
+        lines.add(usize::MAX, || shown(kind, field, DIFF_LINES_MAX));
         context.spend(0)
     })?;
 
     Ok(lines)
 }
 
-fn shown(kind: &ServedKind, field: &FieldDiff<'_>) -> Tree {
-    let [from, to] = [field.from, field.to].map(|value| field.shown(value, &*kind.stored_as == "secrets"));
-    json!({"path": field.name(), "from": from, "to": to})
+fn shown(kind: &ServedKind, field: &FieldDiff<'_>, lines_max: usize) -> Tree {
+    let is_secret = &*kind.stored_as == "secrets";
+    let [from, to] = [field.from, field.to].map(|value| field.shown(value, is_secret));
+    let mut shown = json!({"path": field.name(), "from": from, "to": to});
+
+    if field.is_readable(is_secret)
+        && let Some(diff) = super::lines::diff(field.from, field.to, lines_max)
+    {
+        shown["diff"] = diff;
+    }
+
+    shown
 }
 
 /// Adds a list to a report without a copy.
@@ -153,7 +165,8 @@ struct VersionsReport<'a> {
 
 impl ReportCollector for VersionsReport<'_> {
     fn field(&mut self, field: &FieldDiff<'_>) {
-        self.lines.add(FIELDS_MAX, || shown(self.kind, field));
+        self.lines
+            .add(FIELDS_MAX, || shown(self.kind, field, VERSION_LINES_MAX));
         let first = field.path.first().map(|first| &**first);
 
         self.parts.insert(
