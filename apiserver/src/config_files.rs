@@ -14,6 +14,7 @@ use access::tokens::DEFAULT_ISSUER;
 pub use admission_manifests::AdmissionManifests;
 pub(crate) use admission_manifests::ManifestFolder;
 use schema::Tree;
+use schema::decode::{YamlNumbers, yaml_file};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
@@ -205,21 +206,25 @@ fn check_policy_plugin(plugin: &str, tree: &Tree) -> Result<(), String> {
     }
 }
 
-/// Reads one YAML or JSON document. Duplicate keys are an error.
+/// Reads a file with one document of YAML or JSON.
 ///
 /// # Errors
 /// The file cannot be read or is invalid.
 pub fn read_yaml(path: &Path) -> Result<Tree, ConfigFileError> {
-    let content = |why: String| ConfigFileError::Content {
+    read_document(path, YamlNumbers::Resolved)
+}
+
+/// Like [`read_yaml`], for a file whose values are the arguments of flags. Its numbers stay as they are written.
+///
+/// # Errors
+/// The file cannot be read or is invalid.
+pub fn read_flags(path: &Path) -> Result<Tree, ConfigFileError> {
+    read_document(path, YamlNumbers::AsText)
+}
+
+fn read_document(path: &Path, numbers: YamlNumbers) -> Result<Tree, ConfigFileError> {
+    yaml_file(&text_file::read(path)?, numbers).map_err(|error| ConfigFileError::Content {
         path: path.to_owned(),
-        why,
-    };
-
-    let (tree, duplicates) = schema::decode::yaml(text_file::read(path)?.as_bytes())
-        .map_err(|error| content(error.to_string()))?;
-
-    match duplicates.is_empty() {
-        true => Ok(tree),
-        false => Err(content(duplicates.join(", "))),
-    }
+        why: error.to_string(),
+    })
 }

@@ -42,7 +42,7 @@ pub mod untrusted;
 
 pub use config_files::{
     AdmissionFile, AdmissionManifests, ConfigFileError, read_admission, read_authentication,
-    read_authorizers, read_token_file, read_yaml,
+    read_authorizers, read_flags, read_token_file, read_yaml,
 };
 pub use filters::audit::{
     AuditError, AuditLimits, AuditThrottle, AuditTruncation, AuditWebhook, AuditWebhookMode, Auditor,

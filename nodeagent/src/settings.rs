@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 use jiff::SignedDuration;
 use json_tree::{Map, Value, json};
 use k8s_openapi::api::core::v1::Taint;
+use schema::decode::{YamlNumbers, yaml_file};
 use serde::Deserialize;
 
 use self::values::{
@@ -223,11 +224,8 @@ impl KubeletConfiguration {
     }
 
     fn parse(text: &[u8]) -> Result<Self, String> {
-        let (tree, duplicates) = schema::decode::yaml(text).map_err(|error| error.to_string())?;
-
-        if !duplicates.is_empty() {
-            return Err(duplicates.join(", "));
-        }
+        let tree = yaml_file(&String::from_utf8_lossy(text), YamlNumbers::Resolved)
+            .map_err(|error| error.to_string())?;
 
         if tree["kind"] != "KubeletConfiguration" || tree["apiVersion"] != "kubelet.config.k8s.io/v1beta1" {
             return Err(

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use access::text_file;
 use api_objects::tree::{remove, str_at};
 use clap::Args;
 use command::failure::{Failure, FailureCode, with_causes};
@@ -267,7 +268,7 @@ fn read(path: &Path, depth: usize, objects: &mut Vec<Value>) -> Result<(), Failu
             if path.is_dir() {
                 depth > 1
             } else {
-                is_manifest(path)
+                text_file::is_input(path, text_file::YAML_OR_JSON)
             }
         });
 
@@ -275,7 +276,7 @@ fn read(path: &Path, depth: usize, objects: &mut Vec<Value>) -> Result<(), Failu
         return paths.iter().try_for_each(|path| read(path, depth - 1, objects));
     }
 
-    let text = access::text_file::read(if path == "-" {
+    let text = text_file::read(if path == "-" {
         Path::new("/dev/stdin")
     } else {
         path
@@ -310,13 +311,6 @@ fn parse(path: &Path, text: &str, objects: &mut Vec<Value>) -> Result<(), Failur
     }
 
     Ok(())
-}
-
-pub(super) fn is_manifest(path: &Path) -> bool {
-    matches!(
-        path.extension().and_then(|extension| extension.to_str()),
-        Some("yaml" | "yml" | "json")
-    )
 }
 
 impl UndeleteArgs {

@@ -27,6 +27,8 @@ use crate::node::Schema;
 pub use empties::EmptyCollections;
 pub use one_pass::ConformedObject;
 use one_pass::DefaultsMode;
+pub use yaml::YamlNumbers;
+pub use yaml::file::{YamlFileError, yaml_file};
 
 /// The format of a body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -204,12 +206,6 @@ pub fn json(bytes: &[u8]) -> Result<(Tree, Vec<String>), DecodeError> {
 /// one error for all of them (`yaml: unmarshal errors:\n  line 7: key "k" already set in map`).
 pub fn yaml(bytes: &[u8]) -> Result<(Tree, Vec<String>), DecodeError> {
     yaml::read(bytes).map_err(DecodeError::Syntax)
-}
-
-/// Returns the line of the syntax error in a text that [`yaml`] has refused. This is for a file with secrets, which the message of
-/// the parser may quote.
-pub fn yaml_error_line(bytes: &[u8]) -> Option<usize> {
-    yaml::error_line(bytes)
 }
 
 /// The warnings that stand for one error of strict decoding. That of [`yaml`] has a line for each duplicate key.

@@ -2,6 +2,7 @@
 
 use kinds::resource::catalogue;
 use schema::Tree;
+use schema::decode::{YamlNumbers, yaml_file};
 
 /// Whether this version serves a resource in an API version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,13 +63,12 @@ pub fn documents(text: &str) -> Result<Vec<Tree>, String> {
     for (line, text) in texts {
         let invalid = |why: String| format!("the document from line {line} on: {why}");
 
-        match schema::decode::yaml(text.as_bytes()).map_err(|error| invalid(error.to_string()))? {
-            (_, duplicates) if !duplicates.is_empty() => return Err(invalid(duplicates.join(", "))),
-            (Tree::Null, _) => {}
-            (list, _) if kinds::tree::str_at(&list, "kind").ends_with("List") && list["items"].is_array() => {
+        match yaml_file(&text, YamlNumbers::Resolved).map_err(|error| invalid(error.to_string()))? {
+            Tree::Null => {}
+            list if kinds::tree::str_at(&list, "kind").ends_with("List") && list["items"].is_array() => {
                 objects.extend_from_slice(kinds::tree::list_at(&list, "items"));
             }
-            (object @ Tree::Object(_), _) => objects.push(object),
+            object @ Tree::Object(_) => objects.push(object),
             _ => return Err(invalid("it is not an object".to_owned())),
         }
     }

@@ -6,6 +6,11 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+/// The extensions of files in YAML.
+pub const YAML: &[&str] = &["yaml", "yml"];
+/// The extensions of manifests.
+pub const YAML_OR_JSON: &[&str] = &["yaml", "yml", "json"];
+
 /// Why a text file cannot be used.
 #[allow(missing_docs, reason = "the messages describe the fields")]
 #[derive(Debug, thiserror::Error)]
@@ -84,9 +89,70 @@ pub fn decode(bytes: &[u8]) -> Result<String, NotText> {
     Ok(text.replace("\r\n", "\n"))
 }
 
+/// Whether a file of a folder is to be read: it has one of the extensions, in any case, and a person has written it.
+pub fn is_input(path: &Path, extensions: &[&str]) -> bool {
+    let name = path.file_name().unwrap_or_default().as_encoded_bytes();
+
+    // macOS keeps the attributes of a.yaml in ._a.yaml, and Emacs its lock in .#a.yaml.
+    if name.starts_with(b"._") || name.starts_with(b".#") {
+        return false;
+    }
+
+    let extension = path.extension().unwrap_or_default();
+    extensions
+        .iter()
+        .any(|known| extension.eq_ignore_ascii_case(known))
+}
+
+/// The files directly in a folder for which [`is_input`] holds, in the order of their names.
+///
+/// # Errors
+/// The folder cannot be read.
+pub fn in_folder(folder: &Path, extensions: &[&str]) -> io::Result<Vec<PathBuf>> {
+    let mut files = Vec::new();
+
+    for entry in std::fs::read_dir(folder)? {
+        let path = entry?.path();
+
+        if is_input(&path, extensions) && !path.is_dir() {
+            files.push(path);
+        }
+    }
+
+    files.sort();
+    Ok(files)
+}
+
+/// Whether the name of a file begins with a dot.
+pub fn is_hidden(path: &Path) -> bool {
+    path.file_name()
+        .unwrap_or_default()
+        .as_encoded_bytes()
+        .starts_with(b".")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn extensions_count_in_any_case_and_the_files_of_editors_do_not() {
+        for name in ["a.yaml", "dir/shop.YAML", "a.Yml", "a.b.JSON"] {
+            assert!(is_input(Path::new(name), YAML_OR_JSON), "{name}");
+        }
+
+        for name in [
+            "dir/._a.yaml",
+            ".#a.yaml",
+            "#a.yaml#",
+            "a.yaml~",
+            ".a.yaml.swp",
+            "a.yaml.bak",
+            "yaml",
+        ] {
+            assert!(!is_input(Path::new(name), YAML_OR_JSON), "{name}");
+        }
+    }
 
     fn little(text: &str) -> Vec<u8> {
         text.encode_utf16().flat_map(u16::to_le_bytes).collect()

@@ -6,6 +6,7 @@ use std::path::Path;
 use jiff::Timestamp;
 use json_tree::{Value, json};
 use k8s_openapi::api::core::v1::Pod;
+use schema::decode::{YamlFileError, YamlNumbers, yaml_file};
 use sha2::{Digest, Sha256};
 
 use crate::model::spec;
@@ -47,6 +48,13 @@ pub fn read(
 ) -> Result<StaticPodManifest, String> {
     let schema = schema::kind("", "v1", "Pod").expect("a built-in kind");
     let (mut tree, mut ignored) = schema::decode::yaml(text).map_err(|error| error.to_string())?;
+
+    // The kubelet runs the first pod of such a file, so this is no reason to refuse it.
+    if let Err(YamlFileError::SecondDocument { line }) =
+        yaml_file(&String::from_utf8_lossy(text), YamlNumbers::Resolved)
+    {
+        ignored.push(format!("the document from line {line} on"));
+    }
 
     if tree["apiVersion"] != "v1" || tree["kind"] != "Pod" {
         return Err("it describes no pod: apiVersion must be v1 and kind must be Pod".to_owned());

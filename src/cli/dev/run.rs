@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::process::ExitStatus;
 use std::time::{Duration, Instant};
 
+use ::access::text_file;
 use clap::Args;
 use command::failure::{Failure, FailureCode, FailureContext};
 use command::process::run as run_server;
@@ -16,7 +17,6 @@ use tokio::process::Command;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::{DevArgs, NODES, TemporaryFolder, assets, node_count};
-use crate::cli::apply::is_manifest;
 use crate::compose::{DevOptions, ServerHandle};
 
 const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
@@ -83,20 +83,13 @@ impl DevRunArgs {
             let mut files = vec![path.clone()];
 
             if path.is_dir() {
-                let entries = std::fs::read_dir(path).step(&format!("cannot read {}", path.display()))?;
-
-                files = entries
-                    .flatten()
-                    .map(|entry| entry.path())
-                    .filter(|path| is_manifest(path))
-                    .collect();
-
-                files.sort();
+                files = text_file::in_folder(path, text_file::YAML_OR_JSON)
+                    .step(&format!("cannot read {}", path.display()))?;
             }
 
             for file in files {
-                let text = ::access::text_file::read_to_string(&file)
-                    .step(&format!("cannot read {}", file.display()))?;
+                let text =
+                    text_file::read_to_string(&file).step(&format!("cannot read {}", file.display()))?;
                 found.extend(definitions_in(&text));
             }
         }

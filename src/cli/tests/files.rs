@@ -81,6 +81,12 @@ fn flags_precede_variables_and_these_precede_files() {
             vec![],
             "--disable=servicelb --disable=ingress",
         ),
+        (
+            vec!["---\nname: 010\nno-agent: yes\ntls-san:\n#  - a\ncluster:\n#  cluster-domain: a\n---\n"],
+            vec![],
+            vec![],
+            "--name=010 --no-agent",
+        ),
         // --token and --token-file exclude each other.
         (vec!["token-file: /t"], vec![], vec!["--token=x"], ""),
         (vec!["", "# nothing"], vec![("KONTIKI_PORT", "")], vec![], ""),
@@ -98,6 +104,13 @@ fn errors_name_the_place_of_a_setting() {
         ("port: x", "", "invalid value 'x'"),
         ("port: {a: b}", "", "port must be a text"),
         ("no-agent: yes please", "", "true or false"),
+        (
+            "port: 1\n---\nanonymous-auth: false",
+            "",
+            "a second document begins at line 3",
+        ),
+        ("anonymous-auth:", "", "anonymous-auth has no value"),
+        ("name: no", "", "write it in quotes"),
         ("- port", "", "keys with values"),
         ("service-cidr: 10.1.0.0/16", "", "below the key cluster"),
         ("cluster: {port: 3}", "", "unknown field `cluster.port`"),

@@ -6,6 +6,8 @@
 //!
 //! Upstream: `sigs.k8s.io/yaml`, `go.yaml.in/yaml/v2`.
 
+pub(super) mod file;
+
 use std::collections::HashMap;
 
 use granit_parser::{ErrorKind, Event, Marker, Options, Parser, ScalarStyle, ScanError, Span, Tag};
@@ -21,16 +23,7 @@ const EXCESSIVE_ALIASING: &str = "yaml: document contains excessive aliasing";
 /// Reads the first document. The list contains at most one error, which covers all duplicate keys.
 pub(super) fn read(bytes: &[u8]) -> Result<(Tree, Vec<String>), String> {
     let text = std::str::from_utf8(bytes).map_err(|_| "yaml: invalid leading UTF-8 octet".to_owned())?;
-    let mut reader = YamlReader {
-        parser: parser(text),
-        anchors: HashMap::new(),
-        document: TreeBudget::new(DOCUMENT),
-        anchored: TreeBudget::new(GROWTH),
-        aliased: TreeBudget::new(GROWTH),
-        depth: 0,
-        duplicates: StrictErrors::default(),
-    };
-
+    let mut reader = YamlReader::new(text, YamlNumbers::Resolved);
     let tree = reader.document()?;
     let complaint = format!("{DUPLICATES}{}", reader.duplicates.texts.join("\n"));
 
@@ -44,17 +37,13 @@ pub(super) fn read(bytes: &[u8]) -> Result<(Tree, Vec<String>), String> {
     ))
 }
 
-/// Returns the line of the first syntax error. As in Go's messages, the first line is never named.
-pub(super) fn error_line(bytes: &[u8]) -> Option<usize> {
-    let mut parser = parser(std::str::from_utf8(bytes).ok()?);
-
-    loop {
-        match parser.next_event()? {
-            Ok((Event::DocumentEnd | Event::StreamEnd, _)) => return None,
-            Ok(_) => {}
-            Err(error) => return Some(error.marker().line()).filter(|line| *line > 1),
-        }
-    }
+/// What becomes of an unquoted scalar that looks like a number.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum YamlNumbers {
+    /// A number, as in upstream: `010` is 8, and `1.10` is 1.1.
+    Resolved,
+    /// The text as it is written, for settings that are parsed like the arguments of a command.
+    AsText,
 }
 
 fn parser(text: &str) -> Parser<'_, granit_parser::StrInput<'_>> {
@@ -76,14 +65,34 @@ struct YamlReader<'a> {
     aliased: TreeBudget,
     depth: usize,
     duplicates: StrictErrors,
+    numbers: YamlNumbers,
+    /// The line of the syntax error that ended the reading.
+    error_line: Option<usize>,
 }
 
 impl<'a> YamlReader<'a> {
+    fn new(text: &'a str, numbers: YamlNumbers) -> Self {
+        Self {
+            parser: parser(text),
+            anchors: HashMap::new(),
+            document: TreeBudget::new(DOCUMENT),
+            anchored: TreeBudget::new(GROWTH),
+            aliased: TreeBudget::new(GROWTH),
+            depth: 0,
+            duplicates: StrictErrors::default(),
+            numbers,
+            error_line: None,
+        }
+    }
+
     fn next(&mut self) -> Result<(Event<'a>, Span), String> {
         loop {
             match self.parser.next_event() {
                 None => return Ok((Event::StreamEnd, Span::empty(Marker::new(0, 1, 0)))),
-                Some(Err(error)) => return Err(go_message(&error)),
+                Some(Err(error)) => {
+                    self.error_line = Some(error.marker().line());
+                    return Err(go_message(&error));
+                }
                 Some(Ok((Event::StreamStart | Event::DocumentStart(..) | Event::Anchor(..), _))) => {}
                 Some(Ok(event)) => return Ok(event),
             }
@@ -101,7 +110,13 @@ impl<'a> YamlReader<'a> {
         match event {
             Event::Scalar(text, style, anchor, tag) => {
                 self.document.scalar(self.depth, text.len()).map_err(too_large)?;
-                Ok(self.anchored(anchor, scalar(&text, style, tag.as_deref())))
+
+                let tree = match scalar(&text, style, tag.as_deref()) {
+                    Tree::Number(_) if self.numbers == YamlNumbers::AsText => Tree::String(text.to_string()),
+                    other => other,
+                };
+
+                Ok(self.anchored(anchor, tree))
             }
             Event::Alias(anchor) => self.alias(anchor),
             Event::SequenceStart(_, anchor, _) => {

@@ -5,6 +5,7 @@
 use crate::resources::request::info::RequestInfo;
 use access::UserInfo;
 use schema::Tree;
+use schema::decode::{YamlNumbers, yaml_file};
 
 /// How much of a request is recorded.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -139,7 +140,7 @@ impl AuditPolicy {
 
     /// Reads a policy in YAML or JSON. The error says what is wrong with it.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
-        let (tree, _) = schema::decode::yaml(text.as_bytes()).map_err(|error| error.to_string())?;
+        let tree = yaml_file(text, YamlNumbers::Resolved).map_err(|error| error.to_string())?;
 
         // With a misspelled field, a policy could record less than intended.
         values::keys::check(&tree, SHAPE).map_err(|error| error.to_string())?;

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kinds::pod_security::SecurityDefaults;
 use schema::Tree;
+use schema::decode::{YamlNumbers, yaml_file};
 use schema::selectors::names::subdomain_problems;
 use serde::Deserialize;
 
@@ -39,12 +40,7 @@ impl PodSecuritySettings {
             return Ok(Self::default());
         }
 
-        let (tree, duplicates) = schema::decode::yaml(text.as_bytes()).map_err(|error| error.to_string())?;
-
-        if !duplicates.is_empty() {
-            return Err(duplicates.join(", "));
-        }
-
+        let tree = yaml_file(text, YamlNumbers::Resolved).map_err(|error| error.to_string())?;
         Self::read(&tree)
     }
 

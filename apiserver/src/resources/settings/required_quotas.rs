@@ -5,6 +5,7 @@
 use json_tree::json;
 use kinds::quota::QuotaRequirement;
 use schema::Tree;
+use schema::decode::{YamlNumbers, yaml_file};
 use serde::Deserialize;
 
 const VERSION: &str = "apiserver.config.k8s.io/v1";
@@ -54,13 +55,7 @@ pub(super) fn parse(text: &str) -> Result<Vec<QuotaRequirement>, String> {
         return Ok(Vec::new());
     }
 
-    let (tree, duplicates) = schema::decode::yaml(text.as_bytes()).map_err(|error| error.to_string())?;
-
-    if duplicates.is_empty() {
-        read(&tree)
-    } else {
-        Err(duplicates.join(", "))
-    }
+    read(&yaml_file(text, YamlNumbers::Resolved).map_err(|error| error.to_string())?)
 }
 
 pub(crate) fn read(tree: &Tree) -> Result<Vec<QuotaRequirement>, String> {

@@ -4,6 +4,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use jiff::SignedDuration;
+use schema::decode::{YamlNumbers, yaml_file};
 use serde::Deserialize;
 
 const KEYS: &str = "apiVersion kind providers{name matchImages defaultCacheDuration apiVersion args env{name value} \
@@ -62,22 +63,7 @@ pub fn read(path: &Path, programs: &Path) -> Result<Vec<CredentialProvider>, Str
     let mut files = vec![path.to_owned()];
 
     if path.is_dir() {
-        let entries = std::fs::read_dir(path).map_err(|error| error.to_string())?;
-
-        let is_config = |file: &PathBuf| {
-            file.is_file()
-                && file
-                    .extension()
-                    .is_some_and(|end| end == "json" || end == "yaml" || end == "yml")
-        };
-
-        files = entries
-            .flatten()
-            .map(|entry| entry.path())
-            .filter(is_config)
-            .collect();
-
-        files.sort();
+        files = text_file::in_folder(path, text_file::YAML_OR_JSON).map_err(|error| error.to_string())?;
     }
 
     let mut providers: Vec<CredentialProvider> = Vec::new();
@@ -111,11 +97,8 @@ pub fn read(path: &Path, programs: &Path) -> Result<Vec<CredentialProvider>, Str
 }
 
 fn parse(text: &[u8], programs: &Path) -> Result<Vec<CredentialProvider>, String> {
-    let (tree, duplicates) = schema::decode::yaml(text).map_err(|error| error.to_string())?;
-
-    if !duplicates.is_empty() {
-        return Err(duplicates.join(", "));
-    }
+    let tree = yaml_file(&String::from_utf8_lossy(text), YamlNumbers::Resolved)
+        .map_err(|error| error.to_string())?;
 
     let version = tree["apiVersion"]
         .as_str()

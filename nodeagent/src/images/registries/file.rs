@@ -8,6 +8,7 @@ use proto::cri::AuthConfig;
 use regex::Regex;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use schema::decode::{YamlFileError, YamlNumbers, yaml_file};
 
 use super::{
     ANY, HUB, HUB_SERVER, Mirrors, RegistriesConfig, RegistryConfig, RegistryEndpoint, RegistryTls, server_of,
@@ -20,11 +21,8 @@ const KEYS: &str = "mirrors{*{endpoint rewrite}} auths{*{username password auth 
 impl RegistriesConfig {
     /// Reads the text of a file. Relative paths in it start at `folder`.
     pub fn parse(text: &[u8], folder: &Path) -> Result<Self, String> {
-        let (tree, duplicates) = schema::decode::yaml(text).map_err(|_| syntax_error(text))?;
-
-        if !duplicates.is_empty() {
-            return Err(duplicates.join(", "));
-        }
+        let tree =
+            yaml_file(&String::from_utf8_lossy(text), YamlNumbers::Resolved).map_err(without_quotes)?;
 
         entries(&tree).map_err(|why| format!("the file {why}"))?;
         values::keys::check(&tree, KEYS).map_err(|error| error.to_string())?;
@@ -85,10 +83,11 @@ impl RegistriesConfig {
 }
 
 /// Keeps only the line of a syntax error, because the parser may quote the text.
-fn syntax_error(text: &[u8]) -> String {
-    match schema::decode::yaml_error_line(text) {
-        Some(line) => format!("it is not valid YAML near line {line}"),
-        None => "it is not valid YAML".to_owned(),
+fn without_quotes(error: YamlFileError) -> String {
+    match error {
+        YamlFileError::Syntax { line: Some(line), .. } => format!("it is not valid YAML near line {line}"),
+        YamlFileError::Syntax { line: None, .. } => "it is not valid YAML".to_owned(),
+        other => other.to_string(),
     }
 }
 

@@ -202,6 +202,10 @@ fn errors_name_their_place_and_no_password() {
         ("- a", "the file must contain keys"),
         ("configs: {a: {auth: {password: \"hidden}}}", "not valid YAML"),
         ("configs: {a: {auth: {password: *hidden}}}", "not valid YAML"),
+        (
+            "mirrors: {}\n---\nconfigs: {}\n",
+            "a second document begins at line 3",
+        ),
         ("mirrors: {}\nconfigs: a: hidden\n", "not valid YAML near line 2"),
         ("mirrors: {a: {endpoints: [b]}}", "endpoints"),
         (

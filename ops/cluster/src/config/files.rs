@@ -9,6 +9,8 @@ use std::ffi::OsString;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
+use access::text_file;
+use clap::builder::ValueParser;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Command};
 use command::failure::{Failure, FailureCode, FailureContext, with_causes};
@@ -43,8 +45,36 @@ pub struct HostSettings {
     pub cluster: ClusterFlags,
     /// The wrong keys that are not in `node`, each with its file. They are reported together with those.
     pub wrong: Vec<(String, String)>,
-    /// The keys whose values no flag can have, each with its file.
-    pub(crate) shapeless: Vec<(String, String)>,
+    /// The keys whose values are not texts, each with its file. Their flags decide whether that is wrong.
+    pub(crate) non_texts: Vec<(String, String, NonText)>,
+}
+
+/// A value of a file that is neither a text nor a list of texts.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum NonText {
+    /// Nothing follows the key, for example because all entries of a list are commented out.
+    Empty,
+    /// `true` or `false`, or one of YAML's other words for them, such as `no`.
+    Boolean,
+    /// It has keys of its own.
+    Nested,
+}
+
+impl NonText {
+    /// Why the flag cannot have this value.
+    fn objection(self, argument: &Arg) -> Option<&'static str> {
+        let is_list = matches!(argument.get_action(), ArgAction::Append);
+        let is_text = argument.get_value_parser().type_id() == ValueParser::string().type_id();
+
+        match self {
+            Self::Empty if !is_list => Some("has no value; give it one, or remove the line"),
+            Self::Boolean if is_text => {
+                Some("has a word that means true or false in YAML; write it in quotes")
+            }
+            Self::Nested => Some("must be a text, a number, true, false or a list of these"),
+            Self::Empty | Self::Boolean => None,
+        }
+    }
 }
 
 impl HostSettings {
@@ -88,7 +118,7 @@ impl HostSettings {
                 .fix("each key is a flag of `kontiki server` without --, for example port: 6443")
         };
 
-        let tree = apiserver::read_yaml(path).map_err(|error| {
+        let tree = apiserver::read_flags(path).map_err(|error| {
             Failure::new(FailureCode::Usage, "cannot read the configuration file").why(with_causes(&error))
         })?;
 
@@ -101,6 +131,10 @@ impl HostSettings {
         let origin = path.display().to_string();
 
         for (key, mut value) in keys {
+            if key == CLUSTER && value.is_null() {
+                continue;
+            }
+
             if key == CLUSTER {
                 let unknown = values::keys::unknown(&value, CLUSTER_KEYS, CLUSTER);
 
@@ -118,21 +152,36 @@ impl HostSettings {
                 continue;
             }
 
-            match texts(&value) {
-                Some(values) => drop(self.node.insert(
-                    key,
-                    Setting {
-                        values,
-                        origin: origin.clone(),
-                    },
-                )),
-                // Commands that read this key alone must not use the default directory instead.
-                None if key == "data-dir" => return Err(refused(format!("{key} must be a text"))),
-                None => self.shapeless.push((origin.clone(), key)),
+            // Commands that read this key alone must not use the default directory instead.
+            if key == "data-dir" && !value.is_string() {
+                return Err(refused(format!("{key} must be a text")));
             }
+
+            self.add_value(key, &value, &origin);
         }
 
         Ok(())
+    }
+
+    fn add_value(&mut self, key: String, value: &Value, origin: &str) {
+        let origin = origin.to_owned();
+
+        if value.is_null() {
+            self.non_texts.push((origin, key, NonText::Empty));
+            return;
+        }
+
+        let Some(values) = texts(value) else {
+            self.non_texts.push((origin, key, NonText::Nested));
+            return;
+        };
+
+        if matches!(value, Value::Bool(_)) && !k3s::has_foreign_value(&key, &values) {
+            self.non_texts
+                .push((origin.clone(), key.clone(), NonText::Boolean));
+        }
+
+        self.node.insert(key, Setting { values, origin });
     }
 
     /// Adds the settings from variables such as `KONTIKI_DATA_DIR`. Those of flags that may be given more than once are
@@ -258,13 +307,14 @@ impl HostSettings {
             wrong.push((origin.clone(), format!("{name} may be that of k3s ({instead})")));
         }
 
-        for (origin, key) in &self.shapeless {
+        for (origin, key, value) in &self.non_texts {
             let why = match known(server, key) {
-                Ok(_) => format!("{key} must be a text, a number, true, false or a list of these"),
-                Err(error) => error.to_string(),
+                Ok(argument) => value.objection(argument).map(|why| format!("{key} {why}")),
+                Err(_) if self.node.contains_key(key) => None,
+                Err(error) => Some(error.to_string()),
             };
 
-            wrong.push((origin.clone(), why));
+            wrong.extend(why.map(|why| (origin.clone(), why)));
         }
 
         wrong.sort();
@@ -371,28 +421,13 @@ fn known<'a>(server: &'a Command, name: &str) -> Result<&'a Arg, KeyError> {
 /// The configuration files in a directory, in the order in which they are read.
 fn present(dir: &Path) -> std::io::Result<Vec<PathBuf>> {
     let main = dir.join("config.yaml");
-    let mut files = Vec::new();
 
-    match std::fs::read_dir(dir.join("config.d")) {
-        Ok(entries) => {
-            for entry in entries {
-                let path = entry?.path();
+    let mut files = match text_file::in_folder(&dir.join("config.d"), text_file::YAML) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
+        files => files?,
+    };
 
-                // Editors keep copies such as .10.yaml.swp and 10.yaml~ beside a file.
-                let is_hidden = path
-                    .file_name()
-                    .is_some_and(|name| name.to_string_lossy().starts_with('.'));
-
-                if !is_hidden && path.extension().is_some_and(|end| end == "yaml" || end == "yml") {
-                    files.push(path);
-                }
-            }
-        }
-        Err(error) if error.kind() == ErrorKind::NotFound => {}
-        Err(error) => return Err(error),
-    }
-
-    files.sort();
+    files.retain(|path| !text_file::is_hidden(path));
 
     if main.try_exists()? {
         files.insert(0, main);
@@ -420,7 +455,7 @@ mod tests {
 
         for name in [
             "config.yaml",
-            "config.d/20.yaml",
+            "config.d/20.YAML",
             "config.d/10.yml",
             "config.d/.10.yaml",
             "config.d/10.yaml~",
@@ -435,7 +470,7 @@ mod tests {
             .filter_map(|path| path.strip_prefix(&dir).ok()?.to_str())
             .collect();
 
-        assert_eq!(names, ["config.yaml", "config.d/10.yml", "config.d/20.yaml"]);
+        assert_eq!(names, ["config.yaml", "config.d/10.yml", "config.d/20.YAML"]);
         std::fs::remove_dir_all(&dir).expect("our own folder");
     }
 }

@@ -8,6 +8,8 @@ use std::io::{self, ErrorKind, Read as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
+use access::text_file;
+
 use super::plan::{ManifestFileError, ParsedManifest, checksum};
 
 /// The entry that stands for the folder itself if it cannot be listed.
@@ -100,7 +102,7 @@ impl ManifestDirectory {
 
         let parse = move || {
             let bytes = read(&path).ok().filter(|bytes| checksum(bytes) == expected)?;
-            let text = access::text_file::decode(&bytes).map_err(ManifestFileError::NotText);
+            let text = text_file::decode(&bytes).map_err(ManifestFileError::NotText);
             Some(text.and_then(|text| ParsedManifest::parse(&text)))
         };
 
@@ -161,17 +163,13 @@ fn list(folder: &Path, prefix: &str, stamps: &mut BTreeMap<String, FileStamp>) -
         let path = entry.map_err(named)?.path();
         let name = path.file_name().unwrap_or_default().to_string_lossy();
 
-        let is_manifest = path
-            .extension()
-            .is_some_and(|end| ["yaml", "yml", "json"].iter().any(|known| end == *known));
-
         if name.starts_with('.') || path.with_added_extension("skip").exists() {
             continue;
         }
 
         if path.is_dir() {
             list(&path, &format!("{prefix}{name}/"), stamps)?;
-        } else if is_manifest {
+        } else if text_file::is_input(&path, text_file::YAML_OR_JSON) {
             stamps.insert(format!("{prefix}{name}"), FileStamp::of(&path));
         }
 

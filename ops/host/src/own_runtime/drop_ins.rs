@@ -78,24 +78,12 @@ pub(crate) enum DropInError {
 
 /// The files of a folder that end with `.toml`, in the order of their names.
 pub(super) fn files(folder: &Path) -> io::Result<Vec<PathBuf>> {
-    let entries = match std::fs::read_dir(folder) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-        entries => entries?,
+    let mut files = match text_file::in_folder(folder, &["toml"]) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+        files => files?,
     };
 
-    let mut files = Vec::new();
-
-    for entry in entries {
-        let entry = entry?;
-        let name = entry.file_name().to_string_lossy().into_owned();
-
-        // Editors keep their locks in hidden files.
-        if name.ends_with(".toml") && !name.starts_with('.') {
-            files.push(entry.path());
-        }
-    }
-
-    files.sort();
+    files.retain(|path| !text_file::is_hidden(path));
     Ok(files)
 }
 
