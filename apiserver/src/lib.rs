@@ -70,7 +70,8 @@ pub use state::administration::{
     JoinResponse,
 };
 pub use state::config::{
-    AdvertisedAddresses, ApiServerConfig, ComponentMetrics, EmbeddingProgram, RestorePointQuery, ServingTls,
+    AdvertisedAddresses, ApiServerConfig, ComponentMetrics, EmbeddingProgram, NamespaceReader,
+    RestorePointQuery, ServingTls,
 };
 pub use state::context::Fence;
 pub use state::images::{ImageEndpoints, ImageRequest};

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use apiserver::{EmbeddingProgram, LoopbackClient};
+use apiserver::{EmbeddingProgram, LoopbackClient, NamespaceReader};
 use futures::future::BoxFuture;
 use json_tree::Value;
 use kontiki_backup::schedule::BackupRunner;
@@ -48,6 +48,10 @@ pub(super) fn report(
 impl EmbeddingProgram for VolumeMetricsReporter {
     fn status(&self, client: LoopbackClient) -> BoxFuture<'_, Value> {
         self.0.status(client)
+    }
+
+    fn namespace_status(&self, client: LoopbackClient, reader: NamespaceReader) -> BoxFuture<'_, Value> {
+        self.0.namespace_status(client, reader)
     }
 
     fn metrics(&self, out: &mut Scrape) {

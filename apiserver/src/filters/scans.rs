@@ -2,7 +2,7 @@
 //! when its request has ended, and when it would keep too much in memory.
 
 use crate::filters::bodies::RequestMemory;
-use crate::filters::parties::FairSlots;
+use crate::filters::parties::{FairSlots, QueuePermit};
 use crate::resources::status::{ApiError, ApiResult};
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
@@ -47,19 +47,28 @@ impl ScanLimiter {
         }
     }
 
+    /// Waits until a party may read many objects. Its turn ends when the result is dropped.
+    pub(crate) async fn turn(&self, party: &str, is_administrator: bool) -> QueuePermit {
+        let slots = if is_administrator {
+            &self.administrators
+        } else {
+            &self.tenants
+        };
+        slots.take(party).await
+    }
+
     /// Waits for a thread, and runs `work` on it. Returns `None` after a panic.
     pub(crate) async fn run<T: Send + 'static>(
         &self,
         requester: ScanRequester<'_>,
         work: impl FnOnce(Arc<ScanBudget>) -> ApiResult<T> + Send + 'static,
     ) -> Option<ApiResult<T>> {
-        let (slots, divisor) = if requester.is_administrator {
-            (&self.administrators, ADMINISTRATOR_DIVISOR)
+        let divisor = if requester.is_administrator {
+            ADMINISTRATOR_DIVISOR
         } else {
-            (&self.tenants, TENANT_DIVISOR)
+            TENANT_DIVISOR
         };
-
-        let turn = slots.take(requester.party).await;
+        let turn = self.turn(requester.party, requester.is_administrator).await;
 
         // A blocking task cannot be aborted, so the scan learns through its budget that this future was dropped.
         let abandoned = CancellationToken::new();

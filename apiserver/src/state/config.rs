@@ -112,6 +112,13 @@ pub trait EmbeddingProgram: Send + Sync {
     /// The health of the cluster, as `kontiki status -o json` prints it. The client has all permissions.
     fn status(&self, client: crate::state::local::LoopbackClient) -> BoxFuture<'_, Tree>;
 
+    /// The health of one namespace, as `kontiki status -n NAMESPACE -o json` prints it. The client has all permissions.
+    fn namespace_status(
+        &self,
+        client: crate::state::local::LoopbackClient,
+        reader: NamespaceReader,
+    ) -> BoxFuture<'_, Tree>;
+
     /// Adds metrics to the page of the API server.
     fn metrics(&self, out: &mut values::metrics::Scrape);
 
@@ -119,6 +126,15 @@ pub trait EmbeddingProgram: Send + Sync {
     fn has_peers(&self) -> bool {
         true
     }
+}
+
+/// A user who asks for the status of a namespace.
+#[derive(Clone)]
+pub struct NamespaceReader {
+    /// The name of the namespace, which exists.
+    pub namespace: String,
+    /// Whether the user may list a resource there, given with its group, such as `deployments.apps`.
+    pub may_list: Arc<dyn Fn(&str) -> bool + Send + Sync>,
 }
 
 /// Writes the metrics of a component, given by upstream's name such as `kube-scheduler`. Returns `false` if this process does

@@ -361,6 +361,10 @@ impl EmbeddingProgram for Member {
         Box::pin(async { Value::Null })
     }
 
+    fn namespace_status(&self, _: LoopbackClient, _: apiserver::NamespaceReader) -> BoxFuture<'_, Value> {
+        Box::pin(async { Value::Null })
+    }
+
     fn metrics(&self, _: &mut values::metrics::Scrape) {}
 }
 

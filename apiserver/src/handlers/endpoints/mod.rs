@@ -6,32 +6,30 @@ pub(crate) mod images;
 mod namespaces;
 mod search;
 mod states;
+mod status;
 mod store;
 mod unreadable;
 mod usage;
 pub(crate) mod web;
 
-use crate::filters::authentication::AuthenticationMethod;
-use crate::handlers::history::disclosure;
 use crate::handlers::{connect, history, transaction};
 use crate::resources::encoding::negotiate::PLAIN;
 use crate::resources::encoding::reply::{self, ApiResponse};
 use crate::resources::status::{ApiError, ApiResult};
 use crate::state::context::RequestContext;
 use axum::body::Body;
-use json_tree::json;
-use schema::Tree;
 
 pub(crate) const PREFIX: &str = "/kontiki/v1/";
 
 /// The endpoints that check the permissions for each object.
-const OF_OBJECTS: [&str; 11] = [
+const OF_OBJECTS: [&str; 12] = [
     "transactions",
     "undelete",
     "revert",
     "changes",
     "search",
     "namespaces",
+    "namespace-status",
     "scheduling",
     "claim-usage",
     "restore-points",
@@ -70,7 +68,8 @@ pub(crate) async fn serve(context: &RequestContext, body: &mut Body) -> ApiResul
         ("GET", "restore-points") => Box::pin(connect::restore_points::report(context)).await?,
         ("GET", "trends") => context.server.metrics.trends.report(context.query.text("node")),
         ("GET", "changes") => history::changes(context).await?,
-        ("GET", "status") => status(context).await,
+        ("GET", "status") => status::of_cluster(context).await,
+        ("GET", "namespace-status") => Box::pin(status::of_namespace(context)).await?,
         ("GET", "store") if context.query.flag("watch") => return Ok(store::stream(context)),
         ("GET", "store") => store::report(&context.server),
         ("GET", "usage") => context.scan(|context| Ok(usage::report(&context.server))).await?,
@@ -91,23 +90,4 @@ pub(crate) async fn serve(context: &RequestContext, body: &mut Body) -> ApiResul
     };
 
     Ok(reply::tree(200, PLAIN, &answer))
-}
-
-/// A server that is no member of a cluster only knows whether it works.
-async fn status(context: &RequestContext) -> Tree {
-    let server = &context.server;
-
-    let Some(host) = &server.config.host else {
-        return json!({"health": if server.is_ready() { "healthy" } else { "unavailable" }, "members": [], "findings": []});
-    };
-
-    let own = access::UserInfo::authenticated(access::users::APISERVER, &[access::groups::MASTERS]);
-    let mut status = host.status(server.client(own, "kontiki-status")).await;
-
-    // The join token gives access to all objects and keys.
-    let sees_all = context.sender.proof == AuthenticationMethod::JoinToken;
-    disclosure::disclose_changes(&mut status, |change| {
-        sees_all || disclosure::may_read(context, change)
-    });
-    status
 }

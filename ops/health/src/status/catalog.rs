@@ -151,6 +151,7 @@ catalog! {
     objects {
         CheckIncomplete: Warning,
         NamespacePartlyChecked: Info,
+        NotSettled: Info,
         WritersFighting: Info,
         ManifestNotApplied: Info,
         NodeNotReady: Warning,
@@ -252,9 +253,13 @@ impl FindingName {
     pub fn health(self) -> ClusterHealth {
         match (self, self.severity()) {
             (Self::NoQuorum | Self::NoLeader | Self::ApiUnavailable, _) => ClusterHealth::Unavailable,
-            (Self::ServerNotChecked | Self::ServerCheckIncomplete | Self::CheckIncomplete, _) => {
-                ClusterHealth::Unknown
-            }
+            (
+                Self::ServerNotChecked
+                | Self::ServerCheckIncomplete
+                | Self::CheckIncomplete
+                | Self::NotSettled,
+                _,
+            ) => ClusterHealth::Unknown,
             (_, FindingSeverity::Info) => ClusterHealth::Healthy,
             (_, FindingSeverity::Warning | FindingSeverity::Critical) => ClusterHealth::Degraded,
         }

@@ -9,7 +9,7 @@ use controller_runtime::panics::retrying;
 use futures::future::{BoxFuture, join_all};
 use futures::{FutureExt as _, StreamExt as _};
 use jiff::{SignedDuration, Timestamp};
-use json_tree::Value;
+use json_tree::{Value, json};
 use parking_lot::Mutex;
 use raft_store::{FEATURE_LEVEL_MAX, MemberId, Store};
 use tokio::sync::Notify;
@@ -19,11 +19,12 @@ use values::metrics::Scrape;
 
 use super::backups::LISTED_AGE_MAX;
 use super::cached::CachedValue;
+use super::catalog::ClusterHealth;
 use super::error::FactError;
 use super::facts::{ApiFacts, ClusterFacts, ClusterStatus};
 use super::finding::HealthFinding;
 use super::own::{CONTACT_MAX, ServerChecks, ServerFacts, ServerParts};
-use super::served::{CheckAccess, CheckContext, ObjectInspector};
+use super::served::{CheckAccess, CheckContext, ObjectInspector, inspect_namespace};
 use super::servers::{MemberFacts, wrong_clocks};
 use super::summary::ServerSummary;
 use super::{content, metrics};
@@ -302,31 +303,9 @@ impl HealthReporter {
             return None;
         }
 
-        let known = membership(store, self.last_contacts());
-        let wrong = wrong_clocks(&known, |member| member.skew_ms);
-        let own = store.own_member().map(|own| own.id.to_string());
-
-        let ahead_ms = wrong
-            .iter()
-            .find(|(member, _)| Some(&member.id) == own.as_ref())
-            .map_or(0, |(_, ahead)| *ahead);
-
-        let now = Timestamp::now()
-            .checked_sub(SignedDuration::from_millis(ahead_ms))
-            .unwrap_or_else(|_| Timestamp::now());
-
-        let circumstances = CheckContext {
-            now,
-            clocks_agree: wrong.is_empty(),
-            has_schedule: self.0.own.schedule().is_some(),
-        };
-
-        let access = CheckAccess {
-            client: client.clone(),
-            store: store.clone(),
-            keyring: self.0.own.keyring(),
-        };
-
+        let circumstances = self.circumstances();
+        let now = circumstances.now;
+        let access = self.access(client);
         let api = controller_runtime::Client::new(client.clone());
 
         let (inspection, manifests) = tokio::join!(
@@ -344,6 +323,36 @@ impl HealthReporter {
             manifests,
             writers: content::of_writers(&store.frozen(), now),
         })
+    }
+
+    fn circumstances(&self) -> CheckContext {
+        let store = self.store();
+        let known = membership(store, self.last_contacts());
+        let wrong = wrong_clocks(&known, |member| member.skew_ms);
+        let own = store.own_member().map(|own| own.id.to_string());
+
+        let ahead_ms = wrong
+            .iter()
+            .find(|(member, _)| Some(&member.id) == own.as_ref())
+            .map_or(0, |(_, ahead)| *ahead);
+
+        let now = Timestamp::now()
+            .checked_sub(SignedDuration::from_millis(ahead_ms))
+            .unwrap_or_else(|_| Timestamp::now());
+
+        CheckContext {
+            now,
+            clocks_agree: wrong.is_empty(),
+            has_schedule: self.0.own.schedule().is_some(),
+        }
+    }
+
+    fn access(&self, client: &kube::Client) -> CheckAccess {
+        CheckAccess {
+            client: client.clone(),
+            store: self.store().clone(),
+            keyring: self.0.own.keyring(),
+        }
     }
 
     /// The members that have been learners for too long. The time counts from the first call that saw each learner, so this
@@ -383,6 +392,22 @@ impl apiserver::EmbeddingProgram for HealthReporter {
                 .await
                 .json
                 .clone()
+        })
+    }
+
+    fn namespace_status(
+        &self,
+        client: apiserver::LoopbackClient,
+        reader: apiserver::NamespaceReader,
+    ) -> BoxFuture<'_, Value> {
+        // The reads of that client do not fill the audit log.
+        let own = self.0.client.lock().clone();
+        let client = own.unwrap_or_else(|| kontiki_cluster::client::unfenced(client));
+
+        Box::pin(async move {
+            let findings = inspect_namespace(self.access(&client), self.circumstances(), &reader).await;
+
+            json!({"namespace": reader.namespace, "health": ClusterHealth::of(&findings), "findings": findings})
         })
     }
 

@@ -17,12 +17,14 @@ mod images;
 mod ingresses;
 mod listing;
 mod memory;
+mod namespace;
 mod nodes;
 mod outcome;
 mod past;
 mod pods;
 mod pressure;
 pub(super) mod problems;
+mod progress;
 mod pulls;
 mod reach;
 mod requests;
@@ -44,6 +46,7 @@ use serde::{Deserialize, Serialize};
 use super::finding::HealthFinding;
 use budget::UnreadObjects;
 use memory::VersionMemory;
+pub(super) use namespace::inspect_namespace;
 use outcome::{CheckOutput, VolumeBackupCoverage, capped, incomplete, named};
 pub use outcome::{UnhealthyObject, age};
 use reach::AgentProbes;
@@ -73,21 +76,11 @@ pub(super) const SEVERAL_CHECKS: &str = "check/objects";
 const NODES: &str = "nodes";
 const RUNNING_PODS: &str = "running-pods";
 
-const CHECKS: [(&str, ObjectCheck); 19] = [
+const CLUSTER_CHECKS: &[(&str, ObjectCheck)] = &[
     (NODES, |sources| nodes::check(sources).boxed()),
     ("leases", |sources| nodes::check_leases(sources).boxed()),
-    ("pending-pods", |sources| pods::check_pending(sources).boxed()),
-    (RUNNING_PODS, |sources| pods::check_running(sources).boxed()),
-    ("workloads", |sources| workloads::check(sources).boxed()),
-    ("availability", |sources| availability::check(sources).boxed()),
-    ("volumes", |sources| volumes::check(sources).boxed()),
-    ("claims", |sources| claims::check(sources).boxed()),
-    ("claim-requests", |sources| requests::check(sources).boxed()),
     ("deleted-data", |sources| deleted_data::check(sources).boxed()),
     ("images", |sources| images::check(sources).boxed()),
-    ("services", |sources| services::check(sources).boxed()),
-    ("ingresses", |sources| ingresses::check(sources).boxed()),
-    ("gateways", |sources| gateways::check(sources).boxed()),
     ("api-services", |sources| {
         extensions::check_api_services(sources).boxed()
     }),
@@ -97,6 +90,20 @@ const CHECKS: [(&str, ObjectCheck); 19] = [
     }),
     ("definitions", |sources| definitions::check(sources).boxed()),
     ("dns-settings", |sources| dns::check(sources).boxed()),
+];
+
+/// These also run for a single [`namespace`], with sources that have only what its reader may list.
+const NAMESPACE_CHECKS: &[(&str, ObjectCheck)] = &[
+    ("pending-pods", |sources| pods::check_pending(sources).boxed()),
+    (RUNNING_PODS, |sources| pods::check_running(sources).boxed()),
+    ("workloads", |sources| workloads::check(sources).boxed()),
+    ("availability", |sources| availability::check(sources).boxed()),
+    ("volumes", |sources| volumes::check(sources).boxed()),
+    ("claims", |sources| claims::check(sources).boxed()),
+    ("claim-requests", |sources| requests::check(sources).boxed()),
+    ("services", |sources| services::check(sources).boxed()),
+    ("ingresses", |sources| ingresses::check(sources).boxed()),
+    ("gateways", |sources| gateways::check(sources).boxed()),
 ];
 
 /// Runs the checks when it is asked. Clones share the results that are reused.
@@ -160,16 +167,12 @@ impl ObjectInspector {
         Box::pin(async move {
             let sources = Arc::new(CheckSources::new(access, self.memory.clone(), circumstances));
 
-            let results = join_all(
-                CHECKS
-                    .iter()
-                    .map(|(name, check)| self.result(name, *check, &sources)),
-            );
+            let results = join_all(all_checks().map(|(name, check)| self.result(name, *check, &sources)));
 
             let probing = tokio::time::timeout(WAIT_MAX, reach::check(&sources, &self.probes));
             let (results, probed) = tokio::join!(results, probing);
             let of_agents = ("node-agents", probed.unwrap_or(Err(CheckError::TimedOut)));
-            let results = CHECKS.iter().map(|(name, _)| *name).zip(results);
+            let results = all_checks().map(|(name, _)| *name).zip(results);
             merged(results.chain([of_agents]), &self.unread())
         })
     }
@@ -276,6 +279,10 @@ impl FinishedCheck {
     fn stands_in(&self) -> bool {
         self.is_expensive && self.took > WAIT_MAX / 2 && self.ended.elapsed() < SLOW_REUSE_MAX
     }
+}
+
+fn all_checks() -> impl Iterator<Item = &'static (&'static str, ObjectCheck)> {
+    CLUSTER_CHECKS.iter().chain(NAMESPACE_CHECKS)
 }
 
 fn merged(
@@ -415,7 +422,7 @@ mod tests {
     #[test]
     fn one_cause_gives_one_finding() {
         let inspection = |of_nodes: ObjectCheckResult| {
-            let others = CHECKS[1..].iter().map(|(name, _)| (*name, refused(name)));
+            let others = all_checks().skip(1).map(|(name, _)| (*name, refused(name)));
             merged(
                 [(NODES, of_nodes)].into_iter().chain(others),
                 &UnreadObjects::default(),
@@ -428,7 +435,7 @@ mod tests {
         assert!(
             findings[0]
                 .what
-                .starts_with("cannot check the leases, pending-pods, ")
+                .starts_with("cannot check the leases, deleted-data, ")
         );
         assert!(findings[0].what.ends_with(" more: cannot read leases: no leases"));
 

@@ -85,6 +85,7 @@ pub(super) async fn check(
     let objects = sources.objects.with_own_budget();
     let purpose = format!("certificates of {}", first.about.kind);
     let mut known: HashMap<VersionId, Arc<TlsSecretContent>> = sources.memory.take(&purpose);
+    let shows_secrets = sources.may_list(SECRETS);
     let mut in_use = HashMap::new();
     let mut findings = Vec::new();
 
@@ -95,6 +96,14 @@ pub(super) async fn check(
 
     for used in uses {
         let payer = &used.about.metadata.namespace;
+
+        // The author of a Gateway could otherwise learn which Secrets another namespace has. Its conditions tell what it needs.
+        if sources
+            .namespace()
+            .is_some_and(|own| own != used.secret.namespace)
+        {
+            continue;
+        }
 
         if !objects.spend_on(SECRETS, payer, 0) {
             continue;
@@ -116,12 +125,25 @@ pub(super) async fn check(
             in_use.insert(id, content.clone());
         }
 
-        findings.extend(judge(used, &content, sources.now()));
+        if let Some(mut finding) = judge(used, &content, sources.now()) {
+            if !shows_secrets {
+                conceal(&mut finding, used.about);
+            }
+
+            findings.push(finding);
+        }
+
         findings.extend(of_acme(sources, used, &content).await);
     }
 
     sources.memory.put(purpose, in_use);
     Ok(findings)
+}
+
+/// Leaves only the name of the finding, which every client of the site can see as well.
+fn conceal(finding: &mut HealthFinding, about: FindingObject<'_>) {
+    finding.what = format!("{} {} needs a new certificate", about.kind, about.metadata.key());
+    finding.fix = "ask a user who may read the Secrets of the namespace to run this command".to_owned();
 }
 
 /// `None` if the Secret is left out.

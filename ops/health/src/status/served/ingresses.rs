@@ -39,7 +39,7 @@ pub(super) async fn check(sources: &CheckSources) -> Result<CheckOutput, CheckEr
         .collect();
 
     let served: BTreeSet<_> = compiled.iter().map(|(_, key)| key.clone()).collect();
-    let has_proxy = services.contains_key(&ObjectKey::new(INGRESS_NAMESPACE, "ingress"));
+    let has_proxy = view.find("services", INGRESS_NAMESPACE, "ingress").is_some();
     let mut findings = of_protection(&compiled);
     let mut uses = Vec::new();
 

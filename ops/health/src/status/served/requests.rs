@@ -22,7 +22,12 @@ const OPERATIONS_MAX: usize = 2000;
 
 pub(super) async fn check(sources: &CheckSources) -> Result<CheckOutput, CheckError> {
     let has_request = |claim: UntypedObject| (is_growing(&claim) || is_modified(&claim)).then_some(claim);
-    let mut findings = failed_operations(sources).await?;
+    let mut findings = Vec::new();
+
+    // The records of all operations are in one namespace.
+    if sources.namespace().is_none() {
+        findings = failed_operations(sources).await?;
+    }
 
     for claim in sources.list_rare(&CLAIMS, "", has_request).await? {
         let reasons = ["VolumeResizeFailed", "VolumeModifyFailed", "ExternalExpanding"];

@@ -3,12 +3,16 @@
 //! Tenants write the objects of namespaces, so these come from the store, within the [budget](super::budget) of each namespace.
 //! The objects of the cluster come from the API, one page at a time. Such a list that exceeds the limit is an error, not a
 //! shorter list, because the unread objects would otherwise count as healthy.
+//!
+//! The sources for the status of one namespace have only the objects there that its reader may list, the classes of the cluster,
+//! and the nodes of its pods. A check that reads through them therefore discloses nothing else, and takes no longer in a large cluster.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use access::seal::Keyring;
+use apiserver::NamespaceReader;
 use controller_runtime::{ObjectKey, ObjectPath, ResourceType};
 use jiff::{SignedDuration, Timestamp};
 use json_tree::Value;
@@ -35,6 +39,7 @@ const PAGE_SIZE: usize = 500;
 const OBJECTS_MAX: usize = 200_000;
 
 /// How the checks reach the objects.
+#[derive(Clone)]
 pub struct CheckAccess {
     /// It may read everything.
     pub client: kube::Client,
@@ -82,6 +87,10 @@ pub(super) struct CheckSources {
     pub(super) objects: ObjectReader,
     pub(super) memory: Arc<VersionMemory>,
     pub(super) circumstances: CheckContext,
+    /// `None` for the status of the cluster.
+    pub(super) reader: Option<NamespaceReader>,
+    /// How far [`Self::now`] is in the future. A check then finds what it would if nothing changed until that time.
+    pub(super) ahead: SignedDuration,
     /// Decodes the objects of [`Self::get`].
     single_objects: ObjectReader,
     view: OnceCell<Result<View, CheckError>>,
@@ -206,6 +215,8 @@ impl CheckSources {
             memory,
             view: OnceCell::new(),
             circumstances,
+            reader: None,
+            ahead: SignedDuration::ZERO,
             read_bytes: AtomicUsize::new(0),
             nodes,
             renewals,
@@ -221,7 +232,25 @@ impl CheckSources {
     }
 
     pub(super) fn now(&self) -> Timestamp {
-        self.circumstances.now
+        self.circumstances.now + self.ahead
+    }
+
+    /// The namespace, if the status is that of one.
+    pub(super) fn namespace(&self) -> Option<&str> {
+        self.reader.as_ref().map(|reader| reader.namespace.as_str())
+    }
+
+    /// Whether a finding may quote the objects of a resource, given by its name in the store.
+    pub(super) fn may_list(&self, resource: &str) -> bool {
+        self.reader
+            .as_ref()
+            .is_none_or(|reader| (reader.may_list)(resource))
+    }
+
+    /// Whether the status may read such objects in a namespace. The empty one stands for all of the status.
+    fn covers(&self, resource: &str, namespace: &str) -> bool {
+        let is_inside = namespace.is_empty() || self.namespace().is_none_or(|own| own == namespace);
+        is_inside && self.may_list(resource)
     }
 
     /// All objects, with each write that was acknowledged before this status began.
@@ -252,7 +281,26 @@ impl CheckSources {
             Some(node)
         };
 
-        shared(&self.nodes, self.list(&NODES, "", "", slim)).await
+        match self.namespace() {
+            Some(namespace) => shared(&self.nodes, self.nodes_of_pods(namespace)).await,
+            None => shared(&self.nodes, self.list(&NODES, "", "", slim)).await,
+        }
+    }
+
+    async fn nodes_of_pods(&self, namespace: &str) -> Result<Vec<UntypedObject>, CheckError> {
+        let view = self.view().await?;
+        let objects = self.objects.with_own_budget();
+        let pods = self.stored("pods", namespace, "").await?;
+
+        let names: BTreeSet<_> = pods
+            .entries(namespace)
+            .filter_map(|pod| pod.object.attribute("spec.nodeName"))
+            .collect();
+
+        let nodes = names.into_iter().filter_map(|name| view.find("nodes", "", name));
+        Ok(nodes
+            .filter_map(|node| objects.read(namespace, &node.object))
+            .collect())
     }
 
     /// By the name of the node.
@@ -374,6 +422,10 @@ impl CheckSources {
         key: &ObjectKey,
     ) -> Result<Option<T>, CheckError> {
         if resource.namespaced {
+            if !self.covers(&stored_name(resource), &key.namespace) {
+                return Ok(None);
+            }
+
             let entry = self
                 .view()
                 .await?
@@ -400,10 +452,19 @@ impl CheckSources {
         keep: impl FnMut(T) -> Option<U>,
     ) -> Result<Vec<U>, CheckError> {
         if !resource.namespaced {
+            if self.reader.is_some() && !resource.plural.ends_with("classes") {
+                return Ok(Vec::new());
+            }
+
             return self.pages(resource, fields, keep).await;
         }
 
         let name = stored_name(resource);
+
+        if !self.covers(&name, namespace) {
+            return Ok(Vec::new());
+        }
+
         Ok(self.stored(&name, namespace, fields).await?.all(keep).await)
     }
 
@@ -415,6 +476,11 @@ impl CheckSources {
         keep: fn(T) -> Option<U>,
     ) -> Result<Vec<U>, CheckError> {
         let name = stored_name(resource);
+
+        if !self.may_list(&name) {
+            return Ok(Vec::new());
+        }
+
         Ok(self
             .stored(&name, "", fields)
             .await?
@@ -469,7 +535,7 @@ impl CheckSources {
             view: self.view().await?,
             objects: self.objects.with_own_budget(),
             resource,
-            namespace,
+            namespace: self.namespace().unwrap_or(namespace),
             fields,
         })
     }

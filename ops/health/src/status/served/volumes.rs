@@ -62,6 +62,18 @@ struct LockingOperation {
 type NodesByHostname<'a> = BTreeMap<&'a str, &'a UntypedObject>;
 
 pub(super) async fn check(sources: &CheckSources) -> Result<CheckOutput, CheckError> {
+    // Hosts and backups are the concern of administrators. A lost host shows in the findings of the workloads.
+    if let Some(namespace) = sources.namespace() {
+        let facts = VolumeFacts::of_namespace(sources, namespace).await?;
+        let own: Vec<&Value> = facts
+            .bound
+            .iter()
+            .filter(|volume| Dataset::of(volume).is_some())
+            .collect();
+
+        return Ok(CheckOutput::of(facts.of_sizes(&own)));
+    }
+
     let all = VolumeFacts::read(sources).await?;
     let findings = all.findings(sources.circumstances.has_schedule, sources.now());
 
@@ -72,6 +84,31 @@ pub(super) async fn check(sources: &CheckSources) -> Result<CheckOutput, CheckEr
 }
 
 impl<'a> VolumeFacts<'a> {
+    /// Only the claims of a namespace, their volumes, and the nodes of its pods.
+    async fn of_namespace(sources: &'a CheckSources, namespace: &str) -> Result<Self, CheckError> {
+        let view = sources.view().await?;
+        let objects = sources.objects.with_own_budget();
+
+        let mut facts = Self {
+            nodes: sources.nodes().await?,
+            ..Self::default()
+        };
+
+        for claim in sources.list(&CLAIMS, namespace, "", Some::<Value>).await? {
+            let uid = str_at(&claim, "metadata.uid").to_owned();
+            let stored = view.find("persistentvolumes", "", str_at(&claim, "spec.volumeName"));
+            let volume = stored.and_then(|entry| objects.read::<Value>(namespace, &entry.object));
+
+            // A claim can name any volume.
+            facts
+                .bound
+                .extend(volume.filter(|volume| str_at(volume, "spec.claimRef.uid") == uid));
+            facts.claims.insert(uid, claim);
+        }
+
+        Ok(facts)
+    }
+
     async fn read(sources: &'a CheckSources) -> Result<Self, CheckError> {
         let is_bound = |volume: Value| (str_at(&volume, "status.phase") == "Bound").then_some(volume);
         let bound = sources.list(&VOLUMES, "", "", is_bound).await?;
