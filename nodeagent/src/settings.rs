@@ -217,15 +217,14 @@ impl KubeletConfiguration {
             source,
         })?;
 
-        Self::parse(text.as_bytes()).map_err(|why| SettingsError::Content {
+        Self::parse(&text).map_err(|why| SettingsError::Content {
             path: path.to_owned(),
             why,
         })
     }
 
-    fn parse(text: &[u8]) -> Result<Self, String> {
-        let tree = yaml_file(&String::from_utf8_lossy(text), YamlNumbers::Resolved)
-            .map_err(|error| error.to_string())?;
+    fn parse(text: &str) -> Result<Self, String> {
+        let tree = yaml_file(text, YamlNumbers::Resolved).map_err(|error| error.to_string())?;
 
         if tree["kind"] != "KubeletConfiguration" || tree["apiVersion"] != "kubelet.config.k8s.io/v1beta1" {
             return Err(
@@ -355,7 +354,7 @@ mod tests {
 
     fn parse(fields: &str) -> Result<KubeletConfiguration, String> {
         let head = "apiVersion: kubelet.config.k8s.io/v1beta1\nkind: KubeletConfiguration\n";
-        KubeletConfiguration::parse(format!("{head}{fields}\n").as_bytes())
+        KubeletConfiguration::parse(&format!("{head}{fields}\n"))
     }
 
     #[test]
@@ -540,6 +539,6 @@ mergeDefaultEvictionSettings: true\nevictionHard: {memory.available: 1Ki}";
         );
 
         check("staticPodPath: /a\nstaticPodPath: /b", "already set");
-        assert!(KubeletConfiguration::parse(b"kind: Pod").is_err());
+        assert!(KubeletConfiguration::parse("kind: Pod").is_err());
     }
 }

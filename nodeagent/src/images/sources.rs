@@ -77,8 +77,7 @@ impl ImageFiles {
 
             let text = text_file::read_to_string(path).map_err(unreadable)?;
             let whole = std::path::absolute(path).map_err(unreadable)?;
-            let registries =
-                RegistriesConfig::parse(text.as_bytes(), whole.parent().unwrap_or(Path::new("/")));
+            let registries = RegistriesConfig::parse(&text, whole.parent().unwrap_or(Path::new("/")));
             sources.registries = Some(registries.map_err(|why| invalid(path, why))?);
         }
 

@@ -77,7 +77,7 @@ pub fn read(path: &Path, programs: &Path) -> Result<Vec<CredentialProvider>, Str
 
         let text = text_file::read_to_string(&file).map_err(|error| format!("{place}{error}"))?;
 
-        for provider in parse(text.as_bytes(), programs).map_err(|why| format!("{place}{why}"))? {
+        for provider in parse(&text, programs).map_err(|why| format!("{place}{why}"))? {
             if providers.iter().any(|known| known.name == provider.name) {
                 return Err(format!(
                     "{place}there are two providers named {:?}",
@@ -96,9 +96,8 @@ pub fn read(path: &Path, programs: &Path) -> Result<Vec<CredentialProvider>, Str
     }
 }
 
-fn parse(text: &[u8], programs: &Path) -> Result<Vec<CredentialProvider>, String> {
-    let tree = yaml_file(&String::from_utf8_lossy(text), YamlNumbers::Resolved)
-        .map_err(|error| error.to_string())?;
+fn parse(text: &str, programs: &Path) -> Result<Vec<CredentialProvider>, String> {
+    let tree = yaml_file(text, YamlNumbers::Resolved).map_err(|error| error.to_string())?;
 
     let version = tree["apiVersion"]
         .as_str()

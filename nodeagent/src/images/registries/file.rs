@@ -20,9 +20,8 @@ const KEYS: &str = "mirrors{*{endpoint rewrite}} auths{*{username password auth 
 
 impl RegistriesConfig {
     /// Reads the text of a file. Relative paths in it start at `folder`.
-    pub fn parse(text: &[u8], folder: &Path) -> Result<Self, String> {
-        let tree =
-            yaml_file(&String::from_utf8_lossy(text), YamlNumbers::Resolved).map_err(without_quotes)?;
+    pub fn parse(text: &str, folder: &Path) -> Result<Self, String> {
+        let tree = yaml_file(text, YamlNumbers::Resolved).map_err(without_quotes)?;
 
         entries(&tree).map_err(|why| format!("the file {why}"))?;
         values::keys::check(&tree, KEYS).map_err(|error| error.to_string())?;

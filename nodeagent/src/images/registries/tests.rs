@@ -5,7 +5,7 @@ use std::path::Path;
 use super::*;
 
 fn parsed(text: &str) -> Result<RegistriesConfig, String> {
-    RegistriesConfig::parse(text.as_bytes(), Path::new("/nonexistent"))
+    RegistriesConfig::parse(text, Path::new("/nonexistent"))
 }
 
 /// The pod has the login `pod` for the registry of the image.

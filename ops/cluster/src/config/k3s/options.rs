@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
+use access::text_file;
 use command::failure::{Failure, FailureCode};
 use json_tree::Value;
 
@@ -81,8 +82,7 @@ impl K3sOptions {
         let mut all = Vec::new();
 
         for path in &paths {
-            let text =
-                access::text_file::read_to_string(path).map_err(|error| refused(path, error.to_string()))?;
+            let text = text_file::read_to_string(path).map_err(|error| refused(path, error.to_string()))?;
             let of_file = mappings(&text).map_err(|error| refused(path, error.to_string()))?;
             all.extend(of_file);
         }
@@ -227,27 +227,10 @@ impl K3sOptions {
 
 /// The files that k3s reads from a directory: also hidden ones, and with an ending in any case.
 fn additions(folder: &Path) -> io::Result<Vec<PathBuf>> {
-    let entries = match std::fs::read_dir(folder) {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
-        entries => entries?,
-    };
-
-    let mut paths = entries
-        .map(|entry| Ok(entry?.path()))
-        .collect::<io::Result<Vec<_>>>()?;
-
-    paths.retain(|path| {
-        let name = path.to_string_lossy().to_lowercase();
-
-        !path.is_dir()
-            && name
-                .rsplit('.')
-                .next()
-                .is_some_and(|end| end == "yaml" || end == "yml")
-    });
-
-    paths.sort();
-    Ok(paths)
+    match text_file::in_folder(folder, text_file::YAML) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
+        paths => paths,
+    }
 }
 
 /// The reason why a file is not a configuration of k3s.
