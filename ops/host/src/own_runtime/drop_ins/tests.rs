@@ -78,6 +78,33 @@ fn a_handler_like_runc_gets_the_cgroup_driver_of_the_node() {
 }
 
 #[test]
+fn the_servers_of_version_4_keep_their_sockets() {
+    let base: Table = "version = 2\ngrpc.address = '/run/own.sock'"
+        .parse()
+        .expect("valid");
+
+    let tuned = "version = 4\n[plugins]\n'io.containerd.server.v1.grpc'.gid = 7\n\
+        'io.containerd.server.v1.metrics'.address = '127.0.0.1:1338'\n'io.containerd.server.v1.ttrpc' = {}";
+
+    let expected = "version = 2\ngrpc = { address = '/run/own.sock', gid = 7 }\n\
+        metrics.address = '127.0.0.1:1338'\nttrpc = {}";
+
+    let whole = configuration(&base, &combined(&parse(&[tuned]).expect("valid")));
+    assert_eq!(Ok(whole), expected.parse());
+
+    for server in ["grpc", "ttrpc"] {
+        let moved =
+            format!("[plugins.'io.containerd.server.v1.{server}']\naddress = '/run/containerd/other.sock'");
+        let refused = validate(&base, &parse(&[&moved]).expect("valid"), |_| true).expect_err(server);
+
+        assert_eq!(
+            refused.to_string(),
+            format!("0.toml: Kontiki sets {server}.address itself")
+        );
+    }
+}
+
+#[test]
 fn an_error_names_the_file_and_the_cause() {
     for (setting, expected) in [
         ("password = secret", "1.toml, line 2: "),

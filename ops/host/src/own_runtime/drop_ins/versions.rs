@@ -27,6 +27,26 @@ const OF_IMAGES: [(&[&str], &[&str]); 10] = [
     ),
 ];
 
+/// The plugins to which version 4 has moved the sections of the servers. If a file names one of them, containerd no longer
+/// reads the section of version 2, and listens on its default socket, which is that of Docker's containerd.
+const SERVERS: [(&str, &str); 5] = [
+    ("io.containerd.server.v1.grpc", "grpc"),
+    ("io.containerd.server.v1.ttrpc", "ttrpc"),
+    ("io.containerd.server.v1.debug", "debug"),
+    ("io.containerd.server.v1.metrics", "metrics"),
+    ("io.containerd.metrics.v1.grpc-prometheus", "metrics"),
+];
+
+const TCP_SERVER: &str = "io.containerd.server.v1.grpc-tcp";
+/// Keys of [`TCP_SERVER`], with their names in the section `grpc`.
+const OF_TCP_SERVER: [(&str, &str); 5] = [
+    ("address", "tcp_address"),
+    ("tls_ca", "tcp_tls_ca"),
+    ("tls_cert", "tcp_tls_cert"),
+    ("tls_key", "tcp_tls_key"),
+    ("tls_common_name", "tcp_tls_common_name"),
+];
+
 /// The result has no `version`, because the whole file has one.
 pub(super) fn to_version_2(mut settings: Table) -> Table {
     settings.remove("version");
@@ -41,6 +61,18 @@ pub(super) fn to_version_2(mut settings: Table) -> Table {
                 &mut settings,
                 nested(&[&["plugins", CRI][..], old].concat(), value),
             );
+        }
+    }
+
+    for (plugin, section) in SERVERS {
+        if let Some(server) = take(&mut settings, &["plugins", plugin]) {
+            merge(&mut settings, nested(&[section], server));
+        }
+    }
+
+    for (new, old) in OF_TCP_SERVER {
+        if let Some(value) = take(&mut settings, &["plugins", TCP_SERVER, new]) {
+            merge(&mut settings, nested(&["grpc", old], value));
         }
     }
 
