@@ -34,6 +34,12 @@ pub(crate) async fn slow_start(
     while !requests.is_empty() && failures.len() < failures_max {
         let later = requests.split_off(batch.min(requests.len()));
         failures.extend(join_all(requests).await.into_iter().filter_map(Result::err));
+
+        // The workload is about to be deleted as well, and no further pod would be accepted.
+        if failures.iter().any(failure::is_namespace_terminating) {
+            return Ok(());
+        }
+
         requests = later;
         batch *= 2;
     }
@@ -151,7 +157,7 @@ impl PodControl {
         pods: &[&Value],
     ) -> Result<usize, kube::Error> {
         let created = AtomicUsize::new(0);
-        let count = |is_created: bool| _ = created.fetch_add(is_created.into(), Ordering::Relaxed);
+        let count = |()| _ = created.fetch_add(1, Ordering::Relaxed);
 
         let requests = pods
             .iter()
@@ -168,16 +174,19 @@ impl PodControl {
         owner: &ObjectMetadata,
         pods: &[Value],
     ) -> Result<(), kube::Error> {
-        let requests = pods.iter().map(|pod| self.create(owner, pod).boxed()).collect();
+        let requests = pods
+            .iter()
+            .map(|pod| self.try_create(owner, pod).boxed())
+            .collect();
         slow_start(requests, FAILURES_MAX).await
     }
 
     pub(crate) async fn create(&self, owner: &ObjectMetadata, pod: &Value) -> Result<(), kube::Error> {
-        self.try_create(owner, pod).await.map(drop)
+        slow_start(vec![self.try_create(owner, pod).boxed()], 1).await
     }
 
-    /// Returns false if the pod is no longer needed.
-    pub(crate) async fn try_create(&self, owner: &ObjectMetadata, pod: &Value) -> Result<bool, kube::Error> {
+    /// One request of a [`slow_start`].
+    pub(crate) async fn try_create(&self, owner: &ObjectMetadata, pod: &Value) -> Result<(), kube::Error> {
         match self
             .client
             .create(&resources::PODS, ObjectPath::collection_in(&owner.namespace), pod)
@@ -187,10 +196,9 @@ impl PodControl {
                 self.wrote(&owner.key(), &created.metadata);
                 let text = self.texts.created(&owner.name, &created.metadata.name);
                 self.event(owner, EventType::Normal, "SuccessfulCreate", text);
-                Ok(true)
+                Ok(())
             }
-            // The workload is about to be deleted as well.
-            Err(error) if failure::is_namespace_terminating(&error) => Ok(false),
+            Err(error) if failure::is_namespace_terminating(&error) => Err(error),
             // Another pod has the name. It may be about to disappear.
             Err(error) if failure::is_already_exists(&error) && self.texts == EventTexts::StatefulSet => {
                 Err(error)

@@ -297,9 +297,9 @@ impl JobController {
         pod: &Value,
     ) -> Result<(), kube::Error> {
         let created = self.control.try_create(job.metadata(), pod).await;
-        self.metrics.pod_created(job, status, matches!(created, Ok(true)));
+        self.metrics.pod_created(job, status, created.is_ok());
 
-        created.map(drop)
+        created
     }
 
     /// Removes the finalizer of a pod that has been counted.

@@ -39,6 +39,25 @@ async fn the_deadline_of_a_job_holds_while_its_pods_are_refused() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_job_stops_creating_pods_in_a_namespace_that_is_being_deleted() {
+    let cluster = Cluster::start(ControllerName::Job, &["TERMINATING"]);
+    let mut job = job();
+    job["spec"]["parallelism"] = 100.into();
+    job["spec"]["completions"] = 100.into();
+    cluster.put("jobs", "work", job);
+    pass(600).await;
+
+    // The write of its status causes one more attempt.
+    let requests = cluster.requests.lock().unwrap().clone();
+    let attempts = requests
+        .iter()
+        .filter(|request| request.starts_with("POST"))
+        .count();
+    assert!((1..=2).contains(&attempts), "{requests:?}");
+    assert!(!cluster.has_event("FailedCreate"));
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_pause_of_a_job_outlasts_its_failed_pod() {
     let cluster = Cluster::start(ControllerName::Job, &[]);
     cluster.put("jobs", "work", job());
