@@ -10,8 +10,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use controller_runtime::{
-    Action, Cache, Client, EventRecorder, EventType, LabelSelector, ObjectKey, ObjectReference,
-    ObjectView as _, Reconcile, WatchSource, WorkQueue, failure,
+    Action, Cache, Client, EventRecorder, EventType, LabelSelector, ObjectKey, ObjectReference, ObjectView,
+    Reconcile, WatchSource, WorkQueue, failure,
 };
 use json_tree::json;
 
@@ -20,8 +20,7 @@ use crate::views::{Pod, WithTree};
 use crate::{ControllerContext, resources};
 
 const WORKERS: usize = 2;
-/// Interval at which the replicas of workloads are read again. Workloads can be of any kind, so they are not watched, and
-/// no pod changes if a quota refuses the additional ones.
+/// Interval at which the replicas of custom workloads are read again. They can be of any kind, so they are not watched.
 const SCALE_PERIOD: Duration = Duration::from_secs(30);
 
 struct DisruptionController {
@@ -31,7 +30,36 @@ struct DisruptionController {
     pods: Cache<Pod>,
 }
 
-pub(crate) fn start(context: &mut ControllerContext<'_>, pods: &Cache<Pod>) {
+/// Tells the controller about changed numbers of replicas. No pod shows them if a quota refuses the additional ones.
+pub(crate) struct ScaleListener {
+    queue: WorkQueue,
+    budgets: Cache<WithTree<PodDisruptionBudget>>,
+}
+
+impl ScaleListener {
+    pub(crate) fn watch<T: ObjectView>(&self, workloads: &Cache<T>, replicas: fn(&T) -> i32) {
+        let queue = self.queue.clone();
+        let budgets = self.budgets.clone();
+
+        workloads.on_change(move |change| {
+            let before = change.old.map(|workload| replicas(workload));
+            let now = change.new.map(|workload| replicas(workload));
+
+            // A new workload has no pods yet, and so no budget.
+            if before.is_none() || before == now {
+                return;
+            }
+
+            for budget in budgets.in_namespace(&change.latest().metadata().namespace) {
+                if budget.needs_scale() {
+                    queue.add(budget.metadata().key());
+                }
+            }
+        });
+    }
+}
+
+pub(crate) fn start(context: &mut ControllerContext<'_>, pods: &Cache<Pod>) -> ScaleListener {
     let budgets = Cache::<WithTree<PodDisruptionBudget>>::new();
     let queue = WorkQueue::with_retry_max(SCALE_PERIOD);
     let changed = queue.clone();
@@ -60,8 +88,15 @@ pub(crate) fn start(context: &mut ControllerContext<'_>, pods: &Cache<Pod>) {
         pods: pods.clone(),
     });
 
-    context.work(controller, queue, WORKERS, vec![budgets.synced(), pods.synced()]);
+    context.work(
+        controller,
+        queue.clone(),
+        WORKERS,
+        vec![budgets.synced(), pods.synced()],
+    );
     context.follow(&budgets, WatchSource::all(&resources::BUDGETS));
+
+    ScaleListener { queue, budgets }
 }
 
 impl Reconcile for DisruptionController {
@@ -125,7 +160,8 @@ impl Reconcile for DisruptionController {
         }
 
         let expiry = wake_at.map(|at| Duration::try_from(at.duration_since(now)).unwrap_or_default());
-        let period = (budget.needs_scale() && !pods.is_empty()).then_some(SCALE_PERIOD);
+        let is_polled = budget.needs_scale() && pods.iter().copied().any(scale::has_custom_owner);
+        let period = is_polled.then_some(SCALE_PERIOD);
 
         Ok(expiry
             .into_iter()

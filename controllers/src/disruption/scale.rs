@@ -92,6 +92,19 @@ async fn workload(
     read(client, (&resource, "scale"), namespace, owner).await
 }
 
+/// Whether the pod belongs to a workload of a kind that is not built in.
+pub(super) fn has_custom_owner(pod: &Pod) -> bool {
+    let built_in = [
+        &resources::REPLICA_SETS,
+        &resources::STATEFUL_SETS,
+        &resources::REPLICATION_CONTROLLERS,
+    ];
+
+    pod.metadata
+        .controller()
+        .is_some_and(|owner| !built_in.iter().any(|resource| names(owner, resource)))
+}
+
 fn names(owner: &OwnerReference, resource: &ResourceType) -> bool {
     let group = owner.api_version.split_once('/').map_or("", |(group, _)| group);
     resource.kind == owner.kind && resource.group == group

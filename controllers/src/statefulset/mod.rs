@@ -50,11 +50,11 @@ struct StatefulSetController {
 
 pub(crate) fn start(
     context: &mut ControllerContext<'_>,
+    sets: &Cache<CachedStatefulSet>,
     pods: &Cache<Pod>,
     claims: &Cache<CachedClaim>,
     revisions: &Cache<ControllerRevision>,
 ) {
-    let sets = Cache::<CachedStatefulSet>::new();
     let queue = WorkQueue::new();
     let changed = queue.clone();
     sets.on_change(move |change| changed.add(change.latest().metadata().key()));
@@ -112,7 +112,6 @@ pub(crate) fn start(
 
     let ready = vec![sets.synced(), pods.synced(), claims.synced(), revisions.synced()];
     context.work(controller, queue, WORKERS, ready);
-    context.follow(&sets, WatchSource::all(&resources::STATEFUL_SETS));
 }
 
 impl Reconcile for StatefulSetController {

@@ -450,6 +450,26 @@ async fn a_budget_follows_the_scale_of_any_owner_and_allows_nothing_without_one(
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_budget_follows_a_built_in_workload_without_polling() {
+    let cluster = Cluster::start(ControllerName::Disruption, &[]);
+    cluster.put("statefulsets", "db", workload(2));
+    cluster.add_pod("db-0", "db", owner("apps/v1", "StatefulSet", "db"));
+    let spec = json!({ "maxUnavailable": 2, "selector": { "matchLabels": { "app": "db" } } });
+    cluster.put(BUDGETS, "one", json!({ "spec": spec }));
+    pass(2).await;
+    assert_eq!(budget(&cluster), "1 of 2 SufficientPods ");
+
+    let reads = cluster.count("GET db");
+    pass(300).await;
+    assert!(reads > 0);
+    assert_eq!(cluster.count("GET db"), reads);
+
+    cluster.put("statefulsets", "db", workload(3));
+    pass(2).await;
+    assert_eq!(budget(&cluster), "0 of 3 InsufficientPods ");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_disruption_that_did_not_happen_is_withdrawn() {
     let cluster = Cluster::start(ControllerName::Disruption, &[]);
     let reasons = ["EvictionByEvictionAPI", "TerminationByKubelet"];
