@@ -122,9 +122,59 @@ pub(super) enum DeleteAdmission {
     Passed,
 }
 
-/// Deletes one object, and tries again if the object changes meanwhile. With a resourceVersion as
-/// precondition, the first change ends the deletion with a conflict.
+/// Deletes one object.
 pub(super) async fn delete_key(
+    context: &RequestContext,
+    kind: &Arc<ServedKind>,
+    key: &Key,
+    options: &DeleteOptions,
+    admission: DeleteAdmission,
+) -> ApiResult<DeleteOutcome> {
+    let outcome = attempt_until_stored(context, kind, key, options, admission).await?;
+
+    let marked = match &outcome {
+        DeleteOutcome::Waiting(entry) if is_forced(kind, options) => entry,
+        _ => return Ok(outcome),
+    };
+
+    let removal = DeleteOptions {
+        uid: Some(marked.object.uid.to_string()),
+        revision: None,
+        ..options.clone()
+    };
+
+    match Box::pin(attempt_until_stored(
+        context,
+        kind,
+        key,
+        &removal,
+        DeleteAdmission::Passed,
+    ))
+    .await
+    {
+        // Its node has seen the mark and removed the pod, which may have a successor already.
+        Err(error) if matches!(error.code(), 404 | 409) => Ok(outcome),
+        removed => removed,
+    }
+}
+
+/// Whether the request is that of `kubectl delete pod --force`.
+fn is_forced(kind: &ServedKind, options: &DeleteOptions) -> bool {
+    options.grace == Some(0) && !options.dry_run && &*kind.stored_as == "pods"
+}
+
+/// Whether a node may be running the containers of a pod, and would give them time to stop.
+fn has_grace_on_node(pod: &Tree) -> bool {
+    let has_ended = matches!(tree::str_at(pod, "status.phase"), "Succeeded" | "Failed");
+
+    !has_ended
+        && !tree::str_at(pod, "spec.nodeName").is_empty()
+        && tree::int_at(pod, "metadata.deletionGracePeriodSeconds") != Some(0)
+}
+
+/// Marks or removes one object, and tries again if the object changes meanwhile. With a resourceVersion as
+/// precondition, the first change ends the deletion with a conflict.
+async fn attempt_until_stored(
     context: &RequestContext,
     kind: &Arc<ServedKind>,
     key: &Key,
@@ -306,6 +356,7 @@ fn plan(context: &RequestContext, kind: &ServedKind, old: &Tree, options: &Delet
     }
 
     if &*kind.stored_as != "namespaces" || (is_marked() && namespace_is_finished(kind, old)) {
+        let is_forced = is_forced(kind, options);
         let mut options = options.deletion();
 
         // Without a garbage collector, nothing would remove a finalizer that the options add.
@@ -314,7 +365,11 @@ fn plan(context: &RequestContext, kind: &ServedKind, old: &Tree, options: &Delet
             options.orphan_dependents = None;
         }
 
-        return deletion::plan(&*kind.strategy, old, options, now);
+        return match deletion::plan(&*kind.strategy, old, options, now) {
+            // The event of a removal has the stored object, so the node learns of the period 0 only from a write before it.
+            DeleteAction::Remove(pod) if is_forced && has_grace_on_node(old) => DeleteAction::Mark(pod),
+            action => action,
+        };
     }
 
     let mut tree = old.clone();
