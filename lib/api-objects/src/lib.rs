@@ -12,11 +12,13 @@
 //! | [`datasets`], [`kept`], [`ids`] | which dataset a volume names, and which others the nodes keep |
 //! | [`volume_backups`], [`volume_operations`] | the state of the backups, moves and restores of volumes |
 //! | [`images`] | the records of pushed images, and the messages that distribute them |
+//! | [`credentials`] | the resources with the records of certificates and revocations |
 //! | [`rehearsal`] | the rules for the objects in a copy of a cluster |
 //! | [`releases`] | which releases of Kontiki may run beside this one |
 //! | [`settings`] | the removed settings of a cluster, and the defaults of earlier versions |
 //! | [`lean`], [`simulated`], [`pem`] | the form of lists within one process, the marks of simulated nodes, and PEM blocks |
 
+pub mod credentials;
 pub mod datasets;
 pub mod directories;
 pub mod ids;

@@ -6,8 +6,8 @@
 //! which never end their handshakes cannot either.
 
 use std::net::IpAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::SeqCst};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, SystemTime};
 
 use futures::task::AtomicWaker;
@@ -35,6 +35,10 @@ pub struct ConnectionTracker(Arc<Mutex<Pools>>);
 /// An open connection. It counts until all clones are dropped.
 #[derive(Clone)]
 pub struct TrackedConnection(Arc<ConnectionRegistration>);
+
+/// A connection that does not count as open because of this value.
+#[derive(Clone)]
+pub struct WeakConnection(Weak<ConnectionRegistration>);
 
 /// Marks a connection as busy with a request until it is dropped.
 pub struct BusyGuard(Arc<ConnectionActivity>);
@@ -268,8 +272,30 @@ impl TrackedConnection {
         BusyGuard(self.0.activity.clone())
     }
 
+    /// Closes the connection now, with all its requests and with a tunnel that has taken it over.
+    pub fn close(&self) {
+        self.0.activity.close();
+    }
+
+    /// A number that no other connection of this listener has.
+    pub fn number(&self) -> u64 {
+        self.0.number
+    }
+
+    /// Returns a reference that finds the connection for as long as it is open, also after an upgrade.
+    pub fn downgrade(&self) -> WeakConnection {
+        WeakConnection(Arc::downgrade(&self.0))
+    }
+
     pub(crate) fn activity(&self) -> &ConnectionActivity {
         &self.0.activity
+    }
+}
+
+impl WeakConnection {
+    /// Returns the connection unless it has ended.
+    pub fn upgrade(&self) -> Option<TrackedConnection> {
+        self.0.upgrade().map(TrackedConnection)
     }
 }
 

@@ -19,7 +19,7 @@ mod socket;
 mod tests;
 mod tls;
 
-pub use connections::{BusyGuard, ConnectionTracker, TrackedConnection, share_of_files};
+pub use connections::{BusyGuard, ConnectionTracker, TrackedConnection, WeakConnection, share_of_files};
 pub use pool::client_network;
 pub use relay::{linger, relay, relay_to_server};
 pub use serving::{ConnectionLimits, serve, serve_http1, serve_with};

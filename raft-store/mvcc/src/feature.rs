@@ -23,13 +23,15 @@ pub enum Feature {
     UniformDefaults,
     /// Upgrade from 0.5.0: backups of format 2, which are compressed and encrypted. That release would take them for damaged ones.
     EncryptedBackups,
+    /// Upgrade from 0.5.0: the records of certificates and their revocations. A server of that release would ignore a revocation.
+    Revocations,
 }
 
 impl Feature {
     /// The lowest level at which the feature may be used.
     pub const fn level(self) -> u32 {
         match self {
-            Self::UniformDefaults | Self::EncryptedBackups => 7,
+            Self::UniformDefaults | Self::EncryptedBackups | Self::Revocations => 7,
         }
     }
 }

@@ -21,7 +21,7 @@ mod token_file;
 pub use crate::bootstrap_token::{BootstrapToken, NAMESPACE as BOOTSTRAP_NAMESPACE};
 pub use anonymous::{AnonymousAuthCondition, AnonymousAuthConfig};
 pub use bearer::{BearerCredential, MalformedBearer, bearer, strip};
-pub use certificate::{expiry_of_certificate, user_of_certificate};
+pub use certificate::{ClientCertificate, expiry_of_certificate, user_of_certificate};
 pub use token_file::TokenFile;
 
 use std::sync::Arc;
