@@ -25,7 +25,8 @@ impl UiArgs {
             let mut report = api.post("/kontiki/v1/sign-in", &[], &json!({})).await?;
 
             // Browsers send no fragment, so the code is in no log.
-            let url = format!("{}/ui/#code={}", api.server(), cell(&report["code"]));
+            let query = namespace_query(api.namespace());
+            let url = format!("{}/ui/{query}#code={}", api.server(), cell(&report["code"]));
 
             step.done(&format!(
                 "open this link within five minutes; it signs in once, as {}",
@@ -35,5 +36,16 @@ impl UiArgs {
             report["url"] = json!(url);
             self.output.print(&report, &url)
         })
+    }
+}
+
+/// Tells the page the namespace of the kubeconfig's context, on which it opens for a user who may not see the whole cluster.
+fn namespace_query(namespace: &str) -> String {
+    let is_name = namespace.chars().all(|c| c.is_ascii_alphanumeric() || c == '-');
+
+    if is_name && !matches!(namespace, "" | "default") {
+        format!("?namespace={namespace}")
+    } else {
+        String::new()
     }
 }

@@ -511,7 +511,7 @@ async fn authorize_and_serve(
             .add(vec![(STAGED.to_owned(), "true".to_owned())]);
     }
 
-    let outcome = {
+    let mut outcome = {
         let serving = pin!(dispatch(context, kind, parts, body, record));
 
         match limit {
@@ -522,6 +522,10 @@ async fn authorize_and_serve(
             },
         }
     };
+
+    if let Ok(reply) = &mut outcome {
+        endpoints::web::isolate_anonymous(context, reply);
+    }
 
     record.set_annotations(context.annotations.take());
 

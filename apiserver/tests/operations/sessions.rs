@@ -1,11 +1,12 @@
 //! A session of the web page ends with its credential.
 
 use super::loopback::must;
-use super::wire::{NetworkedServer, request};
+use super::wire::{NetworkedServer, request, send};
 use super::{MAPS, NONE};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use http::Request;
+use json_tree::json;
 
 /// The sign-in looked only at the header `Authorization`, and took a token in a subprotocol for a client certificate.
 #[tokio::test]
@@ -65,4 +66,27 @@ async fn a_session_ends_with_its_token_however_that_was_sent() {
         )
         .await;
     }
+}
+
+/// The tabs of the page give their session to every script of their origin.
+#[tokio::test]
+async fn what_a_tenant_opens_to_anonymous_users_has_another_origin_than_the_page() {
+    let wire = NetworkedServer::start(1 << 30).await;
+    let roles = "/apis/rbac.authorization.k8s.io/v1/namespaces/default/rolebindings";
+
+    let binding = json!({
+        "metadata": {"name": "public"}, "roleRef": {"kind": "ClusterRole", "name": "cluster-admin"},
+        "subjects": [{"kind": "User", "name": "system:anonymous"}],
+    });
+
+    must(&wire.admin, 201, "POST", roles, &binding).await;
+
+    let anonymous = Request::get(format!("https://127.0.0.1{MAPS}"));
+    let response = send(&mut wire.http2().await, anonymous).await;
+    assert_eq!(response.status(), 200);
+
+    assert_eq!(
+        response.headers()["content-security-policy"],
+        "sandbox allow-scripts allow-forms"
+    );
 }

@@ -65,7 +65,7 @@ done
 
 # A code of one server signs in on another, and then on none.
 code=$("$KONTIKI" -q ui)
-sign_in() { fetch -k -X POST -H "kontiki-code: ${code#*=}" -o /dev/null -w '%{http_code} ' "https://172.30.0.$1:6443/ui/session"; }
+sign_in() { fetch -k -X POST -H "kontiki-code: ${code##*=}" -o /dev/null -w '%{http_code} ' "https://172.30.0.$1:6443/ui/session"; }
 [ "$(sign_in 2; sign_in 3; sign_in 1; sign_in 2)" = '200 401 401 401 ' ]
 
 # shellcheck source=tests/nodes/scenarios/operator.sh

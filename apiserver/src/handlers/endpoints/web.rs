@@ -11,7 +11,7 @@ use crate::state::ApiServerState;
 use crate::state::context::RequestContext;
 use access::authn::{self, BearerCredential};
 use access::rbac::Forbidden;
-use http::header::CONTENT_TYPE;
+use http::header::{CONTENT_SECURITY_POLICY, CONTENT_TYPE};
 use http::request::Parts;
 use http::{HeaderValue, Method, Request, StatusCode};
 use json_tree::json;
@@ -22,6 +22,8 @@ use std::time::Duration;
 
 /// How long a sign-in waits until it is recorded.
 const RECORD_MAX: Duration = Duration::from_secs(3);
+/// The page asks here what its user may do. A review is a POST that stores nothing.
+const RULES_REVIEWS: &str = "/apis/authorization.k8s.io/v1/selfsubjectrulesreviews";
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 
 const FILES: &[(&str, &str, &str)] = &[
@@ -265,11 +267,21 @@ pub(super) fn change_session(context: &RequestContext) -> ApiResult<Tree> {
     Ok(json!({"edit": session.may_edit, "token": sessions.token(&session)}))
 }
 
+/// A tenant can open the proxy to its pods to anonymous users, and so serve scripts at the origin of the page. The sandbox
+/// gives them an origin of their own, in which they cannot ask the tabs of the page for a session.
+pub(crate) fn isolate_anonymous(context: &RequestContext, reply: &mut ApiResponse) {
+    if context.info.is_resource && context.user.in_group(access::groups::UNAUTHENTICATED) {
+        let policy = HeaderValue::from_static("sandbox allow-scripts allow-forms");
+        reply.headers_mut().append(CONTENT_SECURITY_POLICY, policy);
+    }
+}
+
 /// Refuses everything but reads and dry runs in a session whose user has not allowed more.
 pub(crate) fn check_read_only(context: &RequestContext) -> ApiResult<()> {
     let is_allowed = || match super::name(context) {
         Some("session") => true,
         Some("undelete" | "revert") => context.query.text("dryRun") == "All",
+        None if context.info.path == RULES_REVIEWS => true,
         _ => {
             context.method == Method::GET
                 && matches!(&*context.info.subresource, "" | "status" | "scale" | "log")
