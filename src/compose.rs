@@ -79,7 +79,7 @@ pub struct ServerConfig {
     /// The address at which other hosts and pods reach the API of this server.
     pub advertise: SocketAddr,
     /// The name of the context in the kubeconfig.
-    pub context: String,
+    pub context: Option<String>,
     pub audit: AuditConfig,
     /// The worker node in this process, if any.
     pub node: Option<NodeConfig>,

@@ -175,7 +175,7 @@ impl DevArgs {
             kubeconfig: kubeconfig.to_owned(),
             public,
             advertise: SocketAddr::new(advertised(), public.port()),
-            context: "kontiki-dev".to_owned(),
+            context: None,
             audit: AuditConfig::default(),
             node: None,
             cluster: RequestedSettings::default(),

@@ -305,8 +305,10 @@ impl KubeconfigCreateArgs {
     }
 
     fn text(&self, server: &str, authority: &str, issued: &IssuedCertificate) -> String {
+        let cluster_name = access::pki::kubeconfig_cluster_name(authority, server);
+        let name = format!("{}@{cluster_name}", self.user);
         let mut cluster = json!({"server": server});
-        let mut context = json!({"cluster": "kontiki", "user": self.user});
+        let mut context = json!({"cluster": cluster_name, "user": name});
 
         if !authority.is_empty() {
             cluster["certificate-authority-data"] = STANDARD.encode(authority).into();
@@ -317,13 +319,13 @@ impl KubeconfigCreateArgs {
         }
 
         let certificate = STANDARD.encode(issued.certificate_pem());
-        let key = STANDARD.encode(issued.key_pem());
+        let key = STANDARD.encode(issued.kubeconfig_key_pem());
 
         apiserver::transfer::yaml(&json!({
-            "apiVersion": "v1", "kind": "Config", "current-context": self.user,
-            "clusters": [{"name": "kontiki", "cluster": cluster}],
-            "contexts": [{"name": self.user, "context": context}],
-            "users": [{"name": self.user, "user": {"client-certificate-data": certificate, "client-key-data": key}}],
+            "apiVersion": "v1", "kind": "Config", "current-context": name,
+            "clusters": [{"name": cluster_name, "cluster": cluster}],
+            "contexts": [{"name": name, "context": context}],
+            "users": [{"name": name, "user": {"client-certificate-data": certificate, "client-key-data": key}}],
         }))
     }
 }

@@ -171,7 +171,7 @@ impl ServerArgs {
             kubeconfig: self.kubeconfig.clone(),
             public: SocketAddr::new(addresses.public, port),
             advertise: SocketAddr::new(addresses.advertise, port),
-            context: "kontiki".to_owned(),
+            context: None,
             audit: self.audit.options(),
             node,
             listeners: vec![listener],

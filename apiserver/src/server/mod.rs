@@ -46,9 +46,8 @@ use futures::{FutureExt as _, TryFutureExt as _};
 use jiff::Timestamp;
 use listener::{ConnectionLimits, ConnectionTracker, TrackedConnection, TrackedStream, share_of_files};
 use raft_store::{Env, Store};
+use rustls::ServerConfig;
 use rustls::pki_types::CertificateDer;
-use rustls::server::WebPkiClientVerifier;
-use rustls::{RootCertStore, ServerConfig};
 use std::convert::Infallible;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -435,15 +434,10 @@ fn tls_config<'a>(
     tls: &ServingTls,
     clients: impl Iterator<Item = &'a CertificateDer<'static>>,
 ) -> Result<ServerConfig, ApiServeError> {
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(clients.cloned());
-    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+    let roots: Vec<_> = clients.cloned().collect();
+    let verifier = Arc::new(access::pki::ClientCertificateVerifier::new(&roots)?);
 
-    let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider.clone())
-        .allow_unauthenticated()
-        .build()?;
-
-    let mut config = ServerConfig::builder_with_provider(provider)
+    let mut config = ServerConfig::builder_with_provider(access::pki::provider())
         .with_safe_default_protocol_versions()?
         .with_client_cert_verifier(verifier)
         .with_cert_resolver(Arc::new(tls.certificate.clone()));

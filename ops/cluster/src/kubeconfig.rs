@@ -27,7 +27,7 @@ use json_tree::{Value, json};
 use kube::client::middleware::{AuthLayer, ExtraHeadersLayer};
 use kube::client::{Body, ConfigExt as _};
 use kube::config::{AuthInfo, Cluster, ExecInteractiveMode, Kubeconfig};
-use rustls::client::Resumption;
+use rustls::client::{ResolvesClientCert, Resumption};
 use tower::{BoxError, ServiceBuilder, ServiceExt as _};
 
 pub use error::KubeconfigError;
@@ -372,6 +372,7 @@ fn transports(
 ) -> Result<[apiserver::RemoteApiClient; 2], KubeconfigError> {
     // Only the client's certificate is taken from the crate, and its verifier that accepts every server.
     config.root_cert = Some(Vec::new());
+    let version_1 = take_version_1_identity(&mut config.auth_info);
 
     let identified = config
         .rustls_client_config()
@@ -386,7 +387,7 @@ fn transports(
     }
 
     let mut tls = anonymous.clone();
-    tls.client_auth_cert_resolver = identified.client_auth_cert_resolver;
+    tls.client_auth_cert_resolver = version_1.unwrap_or(identified.client_auth_cert_resolver);
 
     // A resumed session has the identity of the first connection.
     tls.resumption = Resumption::default();
@@ -396,6 +397,18 @@ fn transports(
         apiserver::RemoteApiClient::new(url, name, tls).map_err(KubeconfigError::Tls)?,
         apiserver::RemoteApiClient::new(url, name, anonymous).map_err(KubeconfigError::Tls)?,
     ])
+}
+
+/// Removes a certificate of X.509 version 1 from a user, because the crate refuses it.
+fn take_version_1_identity(user: &mut AuthInfo) -> Option<Arc<dyn ResolvesClientCert>> {
+    let fields = json!(user);
+    let certificate = material(&fields, "client-certificate").ok()??;
+    let key = material(&fields, "client-key").ok()??;
+    let identity = access::pki::version_1_identity(&certificate, &key)?;
+
+    user.client_certificate_data = None;
+    user.client_key_data = None;
+    Some(identity)
 }
 
 /// The way to the server. The field is removed, because the crate knows fewer forms of it.

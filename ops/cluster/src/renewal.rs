@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use access::pki::{
     CertificateNames, Kubeconfig, PeerCertificates, RenewableCertificate, ServerCertificates, any_rotated,
-    kubeconfig,
+    kubeconfig, kubeconfig_cluster_name,
 };
 use command::failure::{Failure, FailureCode, FailureContext};
 use command::private_file::write_private;
@@ -54,8 +54,8 @@ pub struct NodeServingCertificate {
 pub struct AdminKubeconfig {
     /// The file to which the kubeconfig is written.
     pub path: PathBuf,
-    /// The name of its context and of its cluster.
-    pub context: String,
+    /// The name of its context and of its cluster. Without one, it gets a name that no other cluster has.
+    pub context: Option<String>,
     /// The address of the API server in it.
     pub public: SocketAddr,
 }
@@ -63,10 +63,17 @@ pub struct AdminKubeconfig {
 impl AdminKubeconfig {
     /// Writes the file with the current certificates.
     pub fn write(&self, material: &ServerCertificates) -> Result<(), Failure> {
+        let server = format!("https://{}", self.public);
+
+        // The first authority, so that a rotation does not change the name.
+        let first = material.lineage.all().next().expect("one generation signs");
+        let unique = kubeconfig_cluster_name(&first.certificate, &server);
+        let name = self.context.as_ref().unwrap_or(&unique);
+
         let text = kubeconfig(&Kubeconfig {
-            cluster: &self.context,
-            user: &format!("{}-admin", self.context),
-            server: &format!("https://{}", self.public),
+            cluster: name,
+            user: &format!("{name}-admin"),
+            server: &server,
             authority_pem: &material.lineage.bundle(),
             client: &material.admin,
         });

@@ -404,7 +404,7 @@ impl ApiServerDescription {
             data_dir: Some(data_dir),
             public,
             advertise: SocketAddr::new(advertise, public.port()),
-            context: "envtest".to_owned(),
+            context: None,
             test: Some(test),
             audit,
             node: None,

@@ -171,7 +171,7 @@ impl HostProcessArgs {
             kubeconfig,
             public: SocketAddr::from((Ipv4Addr::LOCALHOST, port)),
             advertise: SocketAddr::from((address, API_PORT)),
-            context: format!("kontiki-{}", cluster.name),
+            context: Some(format!("kontiki-{}", cluster.name)),
             node: Some(NodeConfig {
                 address,
                 ..node(host, &settings, self.kubelet()?, self.features(&settings))

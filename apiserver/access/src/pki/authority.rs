@@ -2,15 +2,19 @@
 
 use std::net::IpAddr;
 
+use aws_lc_rs::signature::{self, EcdsaKeyPair};
 use jiff::{SignedDuration, Timestamp};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
-    KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, SanType,
+    KeyIdMethod, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, PublicKeyData, SanType, SigningKey as _,
 };
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
+use x509_parser::certificate::X509Certificate;
+use x509_parser::extensions::ParsedExtension;
 
 use super::PkiError;
+use super::der::{self, BIT_STRING, SEQUENCE, tagged};
 use crate::text_file::decode;
 
 /// Certificates are valid from this long before they are issued, to allow for clocks that are behind.
@@ -18,6 +22,9 @@ const BACKDATE: SignedDuration = SignedDuration::from_mins(5);
 const DAY: SignedDuration = SignedDuration::from_hours(24);
 const AUTHORITY_DAYS: i32 = 3650;
 const LEAF_DAYS: i32 = 365;
+/// The positions of the names among the fields in the body of a certificate.
+const ISSUER_FIELD: usize = 3;
+const SUBJECT_FIELD: usize = 5;
 
 /// The purpose of a certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,6 +69,20 @@ impl IssuedCertificate {
         pem("PRIVATE KEY", &self.key)
     }
 
+    /// Returns the private key in PEM format for a kubeconfig. An elliptic key is in the format SEC 1, as with kind and k3s,
+    /// because the Java client of fabric8 takes every key in PKCS #8 for an RSA key.
+    pub fn kubeconfig_key_pem(&self) -> String {
+        use aws_lc_rs::encoding::{AsDer as _, EcPrivateKeyRfc5915Der};
+
+        let sec1: Option<EcPrivateKeyRfc5915Der<'_>> =
+            elliptic_key(&self.key).and_then(|pair| pair.private_key().as_der().ok());
+
+        match sec1 {
+            Some(key) => pem("EC PRIVATE KEY", key.as_ref()),
+            None => self.key_pem(),
+        }
+    }
+
     /// Returns the private key for use by TLS.
     pub fn key(&self) -> PrivateKeyDer<'static> {
         PrivatePkcs8KeyDer::from(self.key.clone()).into()
@@ -71,7 +92,7 @@ impl IssuedCertificate {
 /// Reads the first private key in PEM, and returns it in the format PKCS #8. kubeadm writes the older formats.
 pub(super) fn pkcs8(pem: &str) -> Option<Vec<u8>> {
     use aws_lc_rs::encoding::{AsDer as _, Pkcs8V1Der};
-    use aws_lc_rs::signature::{self, EcdsaKeyPair, RsaKeyPair};
+    use aws_lc_rs::signature::RsaKeyPair;
 
     match PrivateKeyDer::from_pem_slice(pem.as_bytes()).ok()? {
         PrivateKeyDer::Pkcs8(key) => Some(key.secret_pkcs8_der().to_vec()),
@@ -79,25 +100,36 @@ pub(super) fn pkcs8(pem: &str) -> Option<Vec<u8>> {
             let der: Pkcs8V1Der<'_> = RsaKeyPair::from_der(key.secret_pkcs1_der()).ok()?.as_der().ok()?;
             Some(der.as_ref().to_vec())
         }
-        key => {
-            let curves = [
-                &signature::ECDSA_P256_SHA256_ASN1_SIGNING,
-                &signature::ECDSA_P384_SHA384_ASN1_SIGNING,
-            ];
-
-            let pair = curves
-                .into_iter()
-                .find_map(|curve| EcdsaKeyPair::from_private_key_der(curve, key.secret_der()).ok());
-
-            Some(pair?.to_pkcs8v1().ok()?.as_ref().to_vec())
-        }
+        key => Some(
+            elliptic_key(key.secret_der())?
+                .to_pkcs8v1()
+                .ok()?
+                .as_ref()
+                .to_vec(),
+        ),
     }
+}
+
+/// Reads a key in the format PKCS #8 or SEC 1.
+fn elliptic_key(der: &[u8]) -> Option<EcdsaKeyPair> {
+    let curves = [
+        &signature::ECDSA_P256_SHA256_ASN1_SIGNING,
+        &signature::ECDSA_P384_SHA384_ASN1_SIGNING,
+        &signature::ECDSA_P521_SHA512_ASN1_SIGNING,
+    ];
+
+    curves
+        .into_iter()
+        .find_map(|curve| EcdsaKeyPair::from_private_key_der(curve, der).ok())
 }
 
 /// A certificate authority with its private key.
 pub struct CertificateAuthority {
     issued: IssuedCertificate,
+    /// The key and its identifier. The name in it is a placeholder; see [`Self::sign`].
     issuer: Issuer<'static, KeyPair>,
+    /// The encoded subject of its certificate.
+    name: Vec<u8>,
 }
 
 impl CertificateAuthority {
@@ -123,15 +155,29 @@ impl CertificateAuthority {
         let successor = CertificateAuthority::create(name, now)?;
         let mut params = authority_params(name, now)?;
         params.use_authority_key_identifier_extension = true;
-        let link = params.signed_by(&KeyPair::try_from(successor.issued.key.as_slice())?, &self.issuer)?;
-        Ok((successor, pem("CERTIFICATE", link.der())))
+        let link = self.sign_authority(&params, &successor)?;
+        Ok((successor, pem("CERTIFICATE", &link)))
     }
 
     /// Creates an authority from an existing certificate and key.
     pub fn from_issued(issued: IssuedCertificate) -> Result<CertificateAuthority, PkiError> {
         let key = KeyPair::try_from(issued.key.as_slice())?;
-        let issuer = Issuer::from_ca_cert_der(&issued.certificate, key)?;
-        Ok(CertificateAuthority { issued, issuer })
+
+        let (_, own) = x509_parser::parse_x509_certificate(&issued.certificate)
+            .map_err(|_| rcgen::Error::CouldNotParseCertificate)?;
+
+        let name = own.subject().as_raw().to_vec();
+        let mut params = CertificateParams::default();
+
+        if let Some(id) = subject_key(&own) {
+            params.key_identifier_method = KeyIdMethod::PreSpecified(id);
+        }
+
+        Ok(CertificateAuthority {
+            issued,
+            issuer: Issuer::new(params, key),
+            name,
+        })
     }
 
     /// Returns the authority's certificate with its key.
@@ -152,7 +198,7 @@ impl CertificateAuthority {
     /// Returns the SHA-256 of the authority's public key in kubeadm's format, `sha256:HEX`.
     pub fn pin(&self) -> Result<String, PkiError> {
         let key = KeyPair::try_from(self.issued.key.as_slice())?;
-        let spki = rcgen::PublicKeyData::subject_public_key_info(&key);
+        let spki = key.subject_public_key_info();
         let digest = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, &spki);
         Ok(format!("sha256:{}", hex(digest.as_ref())))
     }
@@ -208,12 +254,10 @@ impl CertificateAuthority {
         now: Timestamp,
     ) -> Result<IssuedCertificate, PkiError> {
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
-
-        let certificate =
-            leaf_params(purpose, (name, organization), names, now)?.signed_by(&key, &self.issuer)?;
+        let params = leaf_params(purpose, (name, organization), names, now)?;
 
         Ok(IssuedCertificate {
-            certificate: certificate.der().clone(),
+            certificate: self.sign(&params, &key, None)?.into(),
             key: key.serialize_der(),
         })
     }
@@ -227,12 +271,57 @@ impl CertificateAuthority {
         now: Timestamp,
     ) -> Result<String, PkiError> {
         let key = rcgen::SubjectPublicKeyInfo::from_pem(public_key)?;
-
-        let certificate =
-            leaf_params(CertificateUsage::Peer, (name, None), names, now)?.signed_by(&key, &self.issuer)?;
-
-        Ok(pem("CERTIFICATE", certificate.der()))
+        let params = leaf_params(CertificateUsage::Peer, (name, None), names, now)?;
+        Ok(pem("CERTIFICATE", &self.sign(&params, &key, None)?))
     }
+
+    /// Signs the name and the key of another authority.
+    pub(super) fn sign_authority(
+        &self,
+        params: &CertificateParams,
+        other: &Self,
+    ) -> Result<Vec<u8>, PkiError> {
+        self.sign(params, other.issuer.key(), Some(&other.name))
+    }
+
+    /// Signs a certificate. `subject` is an encoded name that replaces the one in `params`.
+    ///
+    /// Verifiers compare the bytes of names, and rcgen cannot write a name that repeats an attribute, such as
+    /// `DC=example,DC=corp`. So it only writes a draft, into which the names are copied.
+    fn sign(
+        &self,
+        params: &CertificateParams,
+        key: &impl PublicKeyData,
+        subject: Option<&[u8]>,
+    ) -> Result<Vec<u8>, PkiError> {
+        let draft = params.signed_by(key, &self.issuer)?;
+        let parts = der::fields(draft.der()).expect("rcgen writes DER");
+        let mut fields = der::fields(parts[0]).expect("rcgen writes DER");
+        fields[ISSUER_FIELD] = &self.name;
+
+        if let Some(subject) = subject {
+            fields[SUBJECT_FIELD] = subject;
+        }
+
+        self.sign_body(&tagged(SEQUENCE, &fields), parts[1])
+    }
+
+    /// Makes a certificate of its body and of the encoded algorithm that the body names.
+    pub(super) fn sign_body(&self, body: &[u8], algorithm: &[u8]) -> Result<Vec<u8>, PkiError> {
+        let signature = self.issuer.key().sign(body)?;
+        let signature = tagged(BIT_STRING, &[&[0], &signature]);
+        Ok(tagged(SEQUENCE, &[body, algorithm, &signature]))
+    }
+}
+
+/// Returns the identifier that a certificate gives its own key.
+pub(super) fn subject_key(certificate: &X509Certificate<'_>) -> Option<Vec<u8>> {
+    certificate
+        .iter_extensions()
+        .find_map(|extension| match extension.parsed_extension() {
+            ParsedExtension::SubjectKeyIdentifier(key) => Some(key.0.to_vec()),
+            _ => None,
+        })
 }
 
 fn leaf_params(

@@ -3,7 +3,7 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
-use super::IssuedCertificate;
+use super::{IssuedCertificate, certificates, hex, key_id};
 
 /// The content of a kubeconfig.
 #[derive(Clone, Copy, Debug)]
@@ -18,6 +18,18 @@ pub struct Kubeconfig<'a> {
     pub authority_pem: &'a str,
     /// The client's certificate and key.
     pub client: &'a IssuedCertificate,
+}
+
+/// Returns a name such as `kontiki-3fa9c2d1` for the cluster in a kubeconfig. When files are merged, the first entry of a name
+/// hides the others, so the name depends on the authority and, because clusters can share one, on the URL.
+pub fn kubeconfig_cluster_name(authority_pem: &str, server: &str) -> String {
+    let authority = certificates(authority_pem)
+        .first()
+        .and_then(key_id)
+        .unwrap_or_default();
+    let identity = format!("{authority} {server}");
+    let digest = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, identity.as_bytes());
+    format!("kontiki-{}", hex(&digest.as_ref()[..4]))
 }
 
 /// Returns the content of the file. Names are quoted, so that they may contain any character.
@@ -57,6 +69,6 @@ pub fn kubeconfig(config: &Kubeconfig<'_>) -> String {
         server = quoted(server),
         authority = STANDARD.encode(authority_pem),
         certificate = STANDARD.encode(client.certificate_pem()),
-        key = STANDARD.encode(client.key_pem()),
+        key = STANDARD.encode(client.kubeconfig_key_pem()),
     )
 }

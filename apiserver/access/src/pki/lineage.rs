@@ -17,7 +17,8 @@ use rustls_pki_types::pem::PemObject as _;
 use serde::{Deserialize, Serialize};
 use x509_parser::parse_x509_certificate;
 
-use super::{CertificateAuthority, IssuedCertificate, PkiError, hex};
+use super::handshake::ALGORITHMS;
+use super::{CertificateAuthority, IssuedCertificate, PkiError, der, hex};
 
 /// Number of predecessors to which the chain of a server leads. Verifiers limit the length of a chain to about six.
 const LINKS_MAX: usize = 3;
@@ -255,13 +256,31 @@ pub fn issuer_name(certificate: &CertificateDer<'_>) -> Option<String> {
 
 /// Whether the key of an authority has signed a certificate.
 pub fn is_signed_by(certificate: &CertificateDer<'_>, authority: &CertificateDer<'_>) -> bool {
-    match (
-        parse_x509_certificate(certificate),
-        parse_x509_certificate(authority),
-    ) {
-        (Ok((_, signed)), Ok((_, signer))) => signed.verify_signature(Some(signer.public_key())).is_ok(),
-        _ => false,
-    }
+    let Ok((_, signed)) = parse_x509_certificate(certificate) else {
+        return false;
+    };
+
+    let Ok((_, signer)) = parse_x509_certificate(authority) else {
+        return false;
+    };
+
+    let key = signer.public_key();
+    let kind_of_key = der::fields(key.raw).and_then(|fields| der::content(fields.first()?));
+    let kind_of_signature = der::fields(certificate).and_then(|fields| der::content(fields.get(1)?));
+
+    // The algorithms of TLS, because the parser's own lack P-521 and SHA-512.
+    let algorithm = ALGORITHMS.all.iter().find(|algorithm| {
+        kind_of_key == Some(&*algorithm.public_key_alg_id())
+            && kind_of_signature == Some(&*algorithm.signature_alg_id())
+    });
+
+    algorithm.is_some_and(|algorithm| {
+        let body = signed.tbs_certificate.as_ref();
+
+        algorithm
+            .verify_signature(&key.subject_public_key.data, body, &signed.signature_value.data)
+            .is_ok()
+    })
 }
 
 /// Whether a party that trusts `trusted` may trust `offered` instead: each offered authority is trusted already, or `links`

@@ -6,7 +6,9 @@
 //! an argument; only the keys depend on the system's random generator.
 
 mod authority;
+mod clients;
 mod dates;
+mod der;
 mod ecdsa_token_key;
 mod handshake;
 mod join;
@@ -29,9 +31,10 @@ mod witness;
 
 pub use authority::{CertificateAuthority, CertificateUsage, IssuedCertificate};
 pub(crate) use authority::{hex, pem};
+pub use clients::{ClientCertificateVerifier, version_1_identity};
 pub use dates::is_plausible;
 pub use join::{AgentToken, JoinToken};
-pub use kubeconfig::{Kubeconfig, kubeconfig};
+pub use kubeconfig::{Kubeconfig, kubeconfig, kubeconfig_cluster_name};
 pub use lineage::{
     KeyGeneration, KeyLineage, RotationPhase, certificates, is_endorsed, is_signed_by, issuer_name, key_id,
     subject_name,

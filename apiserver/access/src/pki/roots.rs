@@ -4,14 +4,13 @@ use std::sync::Arc;
 
 use parking_lot::RwLock;
 use rustls::client::danger::{ServerCertVerified, ServerCertVerifier};
-use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::{CertificateError, ClientConfig, DistinguishedName, Error, RootCertStore};
+use rustls::{CertificateError, ClientConfig, DistinguishedName, Error};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
 use super::handshake::signature_checks;
 use super::trust::TrustStore;
-use super::{PkiError, RenewableCertificate, provider};
+use super::{ClientCertificateVerifier, PkiError, RenewableCertificate, provider};
 
 /// Verifies the certificates of servers and of clients. Clones share the authorities.
 #[derive(Clone, Debug)]
@@ -21,21 +20,14 @@ pub struct TrustedRoots(Arc<RwLock<Arc<Verifiers>>>);
 struct Verifiers {
     servers: TrustStore,
     /// `None` without a usable authority.
-    clients: Option<Arc<dyn ClientCertVerifier>>,
+    clients: Option<ClientCertificateVerifier>,
 }
 
 impl Verifiers {
     fn new(roots: &[CertificateDer<'static>]) -> Arc<Self> {
-        let mut store = RootCertStore::empty();
-        store.add_parsable_certificates(roots.iter().cloned());
-
-        let clients = WebPkiClientVerifier::builder_with_provider(Arc::new(store), provider())
-            .build()
-            .ok();
-
         Arc::new(Self {
             servers: TrustStore::new(roots.iter().cloned()),
-            clients,
+            clients: ClientCertificateVerifier::new(roots).ok(),
         })
     }
 }
@@ -104,12 +96,8 @@ impl ClientCertVerifier for TrustedRoots {
         issuers: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let clients = self
-            .current()
-            .clients
-            .clone()
-            .ok_or(CertificateError::UnknownIssuer)?;
-
+        let current = self.current();
+        let clients = current.clients.as_ref().ok_or(CertificateError::UnknownIssuer)?;
         clients.verify_client_cert(leaf, issuers, now)
     }
 

@@ -8,11 +8,13 @@
 use std::net::IpAddr;
 
 use jiff::{SignedDuration, Timestamp};
-use rcgen::{KeyPair, SignatureAlgorithm, SigningKey as _};
+use rcgen::{KeyPair, SignatureAlgorithm};
 use x509_parser::certification_request::X509CertificationRequest;
 use x509_parser::extensions::{GeneralName, ParsedExtension};
 use x509_parser::prelude::FromDer;
 
+use super::authority::subject_key;
+use super::der::{BIT_STRING, INTEGER, SEQUENCE, VERSION_3, tagged};
 use super::{CertificateAuthority, PkiError, pem};
 
 /// Maximum validity of a signed certificate.
@@ -88,11 +90,7 @@ const BASIC_CONSTRAINTS: &[u8] = &[0x55, 0x1d, 0x13];
 const AUTHORITY_KEY: &[u8] = &[0x55, 0x1d, 0x23];
 const EXTENDED_USAGE: &[u8] = &[0x55, 0x1d, 0x25];
 
-const VERSION_3: &[u8] = &[0xa0, 3, INTEGER, 1, 2];
 const NULL: &[u8] = &[0x05, 0];
-const SEQUENCE: u8 = 0x30;
-const INTEGER: u8 = 0x02;
-const BIT_STRING: u8 = 0x03;
 const OCTET_STRING: u8 = 0x04;
 const OBJECT_ID: u8 = 0x06;
 const GENERALIZED_TIME: u8 = 0x18;
@@ -140,14 +138,7 @@ impl CertificateAuthority {
             &tagged(0xa3, &[&tagged(SEQUENCE, &[&extensions])]),
         ];
 
-        let body = tagged(SEQUENCE, &parts);
-        let signature = key.sign(&body)?;
-
-        let certificate = tagged(
-            SEQUENCE,
-            &[&body, &algorithm, &tagged(BIT_STRING, &[&[0], &signature])],
-        );
-
+        let certificate = self.sign_body(&tagged(SEQUENCE, &parts), &algorithm)?;
         Ok(pem("CERTIFICATE", &certificate))
     }
 }
@@ -167,24 +158,6 @@ fn serial() -> Result<Vec<u8>, PkiError> {
     // DER requires a positive number without a leading zero byte.
     bytes[0] = (bytes[0] & 0x7f) | 0x40;
     Ok(tagged(INTEGER, &[&bytes]))
-}
-
-/// Encodes a value in DER: tag, length and content.
-fn tagged(tag: u8, parts: &[&[u8]]) -> Vec<u8> {
-    let length: usize = parts.iter().map(|part| part.len()).sum();
-    let mut der = vec![tag];
-
-    if length < 0x80 {
-        der.push(u8::try_from(length).expect("below 128"));
-    } else {
-        let bytes = length.to_be_bytes();
-        let significant = &bytes[bytes.iter().take_while(|byte| **byte == 0).count()..];
-        der.push(0x80 | u8::try_from(significant.len()).expect("eight at most"));
-        der.extend_from_slice(significant);
-    }
-
-    parts.iter().for_each(|part| der.extend_from_slice(part));
-    der
 }
 
 /// Encodes a time. Years until 2049 have two digits, later ones four.
@@ -285,19 +258,10 @@ fn address(bytes: &[u8]) -> Option<IpAddr> {
     v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()
 }
 
-fn subject_key(certificate: &x509_parser::certificate::X509Certificate<'_>) -> Option<Vec<u8>> {
-    certificate
-        .iter_extensions()
-        .find_map(|extension| match extension.parsed_extension() {
-            ParsedExtension::SubjectKeyIdentifier(key) => Some(key.0.to_vec()),
-            _ => None,
-        })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::pki::IssuedCertificate;
+    use crate::pki::{IssuedCertificate, is_signed_by};
     use rcgen::{CertificateParams, DistinguishedName, DnType, SanType};
     use rustls_pki_types::CertificateDer;
     use rustls_pki_types::pem::PemObject;
@@ -399,12 +363,7 @@ mod tests {
                 "{algorithm:?}"
             );
 
-            // The parser cannot verify this curve.
-            if algorithm != &rcgen::PKCS_ECDSA_P521_SHA512 {
-                signed
-                    .verify_signature(Some(own.public_key()))
-                    .expect("the authority's signature");
-            }
+            assert!(is_signed_by(&der, authority.certificate()), "{algorithm:?}");
         }
     }
 

@@ -252,6 +252,32 @@ fn a_rotation_leaves_each_certificate_until_its_successor_is_written() {
 }
 
 #[test]
+fn the_key_of_a_kubeconfig_names_its_kind() {
+    let authority = CertificateAuthority::create("kubernetes", now()).expect("an authority");
+    let issued = authority.client("kim", None, now()).expect("issued");
+    let key = issued.kubeconfig_key_pem();
+    assert!(key.starts_with("-----BEGIN EC PRIVATE KEY-----"));
+
+    let read = IssuedCertificate::from_pem(issued.certificate_pem().as_bytes(), key.as_bytes());
+    assert_eq!(read.expect("PEM").key_pem(), issued.key_pem());
+}
+
+#[test]
+fn clusters_have_different_names_in_kubeconfigs() {
+    let authority = || {
+        CertificateAuthority::create("kubernetes", now())
+            .expect("an authority")
+            .certificate_pem()
+    };
+    let first = authority();
+    let name = kubeconfig_cluster_name(&first, "https://a:6443");
+
+    assert_eq!(name, kubeconfig_cluster_name(&first, "https://a:6443"));
+    assert_ne!(name, kubeconfig_cluster_name(&first, "https://b:6443"));
+    assert_ne!(name, kubeconfig_cluster_name(&authority(), "https://a:6443"));
+}
+
+#[test]
 fn a_kubeconfig_contains_the_certificates() {
     let material =
         ServerCertificates::in_memory(&CertificateNames::privileged(names()), now()).expect("material");

@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use aws_lc_rs::signature::{self, UnparsedPublicKey};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use json_tree::Value;
@@ -45,13 +46,42 @@ pub fn parse(csr: &Value) -> Result<VerifiedCsr, String> {
         return Err("asn1: syntax error: trailing data".to_owned());
     }
 
-    request
-        .verify_signature()
-        .map_err(|_| signature_text(&request).to_owned())?;
+    if !is_signed(&request) {
+        return Err(signature_text(&request).to_owned());
+    }
 
     let mut parsed = read(&request);
     parsed.der = block.bytes;
     Ok(parsed)
+}
+
+/// Whether a request is signed with its own key. The parser verifies all algorithms but those named here.
+fn is_signed(request: &X509CertificationRequest<'_>) -> bool {
+    const P256: &str = "1.2.840.10045.3.1.7";
+    const P384: &str = "1.3.132.0.34";
+    const P521: &str = "1.3.132.0.35";
+    const ECDSA_SHA256: &str = "1.2.840.10045.4.3.2";
+    const ECDSA_SHA384: &str = "1.2.840.10045.4.3.3";
+    const ECDSA_SHA512: &str = "1.2.840.10045.4.3.4";
+
+    let info = &request.certification_request_info;
+    let parameters = info.subject_pki.algorithm.parameters.as_ref();
+    let curve = parameters.and_then(|curve| curve.as_oid().ok());
+    let curve = curve.map(|id| id.to_id_string()).unwrap_or_default();
+    let signed_with = request.signature_algorithm.algorithm.to_id_string();
+
+    let algorithm = match (curve.as_str(), signed_with.as_str()) {
+        (P256, ECDSA_SHA512) => &signature::ECDSA_P256_SHA512_ASN1,
+        (P384, ECDSA_SHA512) => &signature::ECDSA_P384_SHA512_ASN1,
+        (P521, ECDSA_SHA256) => &signature::ECDSA_P521_SHA256_ASN1,
+        (P521, ECDSA_SHA384) => &signature::ECDSA_P521_SHA384_ASN1,
+        (P521, ECDSA_SHA512) => &signature::ECDSA_P521_SHA512_ASN1,
+        _ => return request.verify_signature().is_ok(),
+    };
+
+    UnparsedPublicKey::new(algorithm, &info.subject_pki.subject_public_key.data)
+        .verify(info.raw, &request.signature_value.data)
+        .is_ok()
 }
 
 /// The error text of Go's library for an invalid signature.
@@ -148,4 +178,21 @@ fn block_problem(block: &pem::PemBlock) -> Option<String> {
     }
 
     None
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_signature_of_a_key_on_p_521_is_verified() {
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P521_SHA512).expect("a key");
+        let request = rcgen::CertificateParams::default().serialize_request(&key);
+        let mut der = request.expect("a request").der().to_vec();
+        let check = |der: &[u8]| is_signed(&X509CertificationRequest::from_der(der).expect("a request").1);
+        assert!(check(&der));
+
+        *der.last_mut().expect("a signature") ^= 1;
+        assert!(!check(&der));
+    }
 }

@@ -6,11 +6,11 @@
 use super::TransportIdentity;
 use crate::resources::request::query;
 use access::UserInfo;
+use access::pki::ClientCertificateVerifier;
 use http::{HeaderMap, HeaderName};
-use rustls::RootCertStore;
 use rustls::pki_types::{CertificateDer, UnixTime};
-use rustls::server::danger::ClientCertVerifier;
-use rustls::server::{VerifierBuilderError, WebPkiClientVerifier};
+use rustls::server::VerifierBuilderError;
+use rustls::server::danger::ClientCertVerifier as _;
 use std::sync::Arc;
 
 /// Which proxies may name users, and in which headers. The first header with a value applies.
@@ -83,8 +83,8 @@ impl RequestHeaderConfig {
 
 /// Tells the certificates of proxies from those of users. A TLS server can only say that one of both is valid.
 pub(crate) struct FrontProxyVerifier {
-    users: Arc<dyn ClientCertVerifier>,
-    proxies: Arc<dyn ClientCertVerifier>,
+    users: ClientCertificateVerifier,
+    proxies: ClientCertificateVerifier,
     settings: Arc<RequestHeaderConfig>,
 }
 
@@ -94,8 +94,8 @@ impl FrontProxyVerifier {
         settings: Arc<RequestHeaderConfig>,
     ) -> Result<Self, VerifierBuilderError> {
         Ok(Self {
-            users: verifier(users)?,
-            proxies: verifier(&settings.authorities)?,
+            users: ClientCertificateVerifier::new(users)?,
+            proxies: ClientCertificateVerifier::new(&settings.authorities)?,
             settings,
         })
     }
@@ -106,7 +106,7 @@ impl FrontProxyVerifier {
             return TransportIdentity::Unknown;
         };
 
-        let is_of = |verifier: &Arc<dyn ClientCertVerifier>| {
+        let is_of = |verifier: &ClientCertificateVerifier| {
             verifier.verify_client_cert(leaf, others, UnixTime::now()).is_ok()
         };
 
@@ -125,13 +125,6 @@ impl FrontProxyVerifier {
 
         own
     }
-}
-
-fn verifier(roots: &[CertificateDer<'static>]) -> Result<Arc<dyn ClientCertVerifier>, VerifierBuilderError> {
-    let mut store = RootCertStore::empty();
-    store.add_parsable_certificates(roots.iter().cloned());
-    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    WebPkiClientVerifier::builder_with_provider(Arc::new(store), provider).build()
 }
 
 #[cfg(test)]
