@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use controller_runtime::{
     Action, Cache, EventType, Expectations, ObjectKey, ObjectMetadata, ObjectPath, ObjectView as _,
-    OwnerReference, PatchKind, Reconcile, WatchSource, WorkQueue, failure,
+    OwnerReference, PatchKind, Reconcile, WorkQueue, failure,
 };
 use futures::FutureExt as _;
 use jiff::Timestamp;
