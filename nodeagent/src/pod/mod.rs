@@ -21,6 +21,7 @@ pub mod image_volumes;
 pub mod isolation;
 pub mod kill;
 pub mod observe;
+mod out_of_memory;
 pub mod phase;
 pub mod plan;
 pub mod pod_sync;

@@ -8,7 +8,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use proto::cri;
 
-use super::start;
+use super::{out_of_memory, start};
 use crate::container::{NODE_LABEL, labels};
 use crate::context::AgentContext;
 use crate::logs;
@@ -78,6 +78,8 @@ pub async fn observe(
     observed
         .containers
         .sort_by_key(|container| std::cmp::Reverse((container.created, container.attempt)));
+
+    out_of_memory::fail_init_containers(pod, &mut observed);
 
     known.sandboxes = observed
         .sandboxes
