@@ -320,6 +320,37 @@ async fn an_object_that_no_longer_matches_is_sent_as_deleted_with_its_old_conten
 }
 
 #[tokio::test]
+async fn watchers_see_the_grace_period_of_a_forced_deletion() {
+    const PODS: &str = "/api/v1/namespaces/default/pods";
+
+    let cluster = Cluster::start().await;
+    let account = json!({"metadata": {"name": "default"}});
+    cluster
+        .ask("POST", "/api/v1/namespaces/default/serviceaccounts", account)
+        .await;
+
+    let spec = json!({"nodeName": "n", "terminationGracePeriodSeconds": 600, "containers": [{"name": "c", "image": "i"}]});
+    let pod = cluster
+        .must("POST", PODS, json!({"metadata": {"name": "db"}, "spec": spec}))
+        .await;
+    let from = pod["metadata"]["resourceVersion"].as_str().expect("a revision");
+
+    let options = json!({"gracePeriodSeconds": 0, "preconditions": {"resourceVersion": from}});
+    cluster.must("DELETE", &format!("{PODS}/db"), options).await;
+    assert_eq!(
+        cluster.ask("GET", &format!("{PODS}/db"), Value::Null).await.0,
+        404
+    );
+
+    let seen = events(&cluster, &format!("{PODS}?watch=1&resourceVersion={from}"), 2).await;
+
+    for (event, expected) in seen.iter().zip(["MODIFIED", "DELETED"]) {
+        assert_eq!(event["type"], expected);
+        assert_eq!(event["object"]["metadata"]["deletionGracePeriodSeconds"], 0);
+    }
+}
+
+#[tokio::test]
 async fn all_pages_of_a_list_show_one_revision() {
     let cluster = Cluster::start().await;
 
