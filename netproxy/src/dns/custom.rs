@@ -76,6 +76,10 @@ impl CustomCorefile {
 
             let Some(directives) = directives(&lines).filter(|_| is_server || key.ends_with(".override"))
             else {
+                if is_server {
+                    custom.close(&headers(&lines), &domain);
+                }
+
                 custom.unused.push(format!(
                     "{key} has unbalanced braces, or ends in neither .server nor .override"
                 ));
@@ -91,10 +95,10 @@ impl CustomCorefile {
 
                 let Err(why) = added else { continue };
 
-                let zones = match directive.words[..] {
-                    _ if is_server => zones(&directive),
-                    ["forward", zone, ..] => vec![zone],
-                    _ => Vec::new(),
+                let zones = if is_server {
+                    zones_of_server(&directive)
+                } else {
+                    zones_of_directive(&directive)
                 };
 
                 let effect = if custom.close(&zones, &domain) {
@@ -137,7 +141,7 @@ impl CustomCorefile {
             return Err("it forwards to no resolver".to_owned());
         }
 
-        let zones = zones(server).into_iter().map(|zone| outside(zone, domain));
+        let zones = zones(&server.words).into_iter().map(|zone| outside(zone, domain));
         let zones = zones.collect::<Result<Vec<_>, _>>()?;
 
         // As in CoreDNS, a name that `hosts` neither has nor passes on fails.
@@ -189,6 +193,13 @@ impl CustomCorefile {
             ["rewrite", "name", from, to] if directive.block.is_empty() => {
                 self.rewrites.entry(outside(from, domain)?).or_insert(name(to)?);
             }
+            ["hosts"] => {
+                for (name, address) in host_entries(directive)?.addresses {
+                    if !domain.zone_of(&name) {
+                        self.hosts.entry(name).or_default().push(address);
+                    }
+                }
+            }
             ["rewrite", ..] => return Err("only `rewrite name FROM TO` is supported".to_owned()),
             [first, ..] if HARMLESS.contains(&first) => {}
             _ => return Err("it is not supported".to_owned()),
@@ -198,10 +209,67 @@ impl CustomCorefile {
     }
 }
 
-/// The domains of a server block.
-fn zones<'a>(server: &Directive<'a>) -> Vec<&'a str> {
-    server
-        .words
+/// The domains that a server block is about. A block for the root names them in its directives.
+fn zones_of_server<'a>(server: &Directive<'a>) -> Vec<&'a str> {
+    let mut found = zones(&server.words);
+
+    if found.contains(&".") {
+        for directive in directives(&server.block).unwrap_or_default() {
+            found.extend(zones_of_directive(&directive));
+        }
+    }
+
+    found
+}
+
+/// The domains and names that a directive would answer or forward.
+fn zones_of_directive<'a>(directive: &Directive<'a>) -> Vec<&'a str> {
+    let mut found = match directive.words[..] {
+        ["forward" | "grpc", zone, ..] => vec![zone],
+        ["template", _, _, ref zones @ ..]
+        | ["file" | "hosts", _, ref zones @ ..]
+        | ["auto" | "etcd" | "k8s_external" | "secondary", ref zones @ ..] => zones.to_vec(),
+        ["rewrite", .., "name", "suffix", suffix, _]
+        | ["rewrite", .., "name", "suffix", suffix, _, "answer", "auto"] => {
+            vec![suffix.trim_start_matches('.')]
+        }
+        _ => Vec::new(),
+    };
+
+    if directive.words[0] == "hosts" {
+        for line in &directive.block {
+            if line[0].parse::<IpAddr>().is_ok() {
+                found.extend(&line[1..]);
+            }
+        }
+    }
+
+    found
+}
+
+/// The domains before the opening braces of a text that cannot be divided into blocks.
+fn headers<'a>(lines: &[Vec<&'a str>]) -> Vec<&'a str> {
+    let mut found = Vec::new();
+
+    for (index, line) in lines.iter().enumerate() {
+        let opens = line[0].ends_with('{') || lines.get(index + 1).is_some_and(|next| next[0] == "{");
+
+        // The name of a directive has no dot.
+        if opens && line[0].contains('.') {
+            found.extend(
+                zones(line)
+                    .into_iter()
+                    .map(|zone| zone.trim_end_matches('{').trim_end_matches(":53")),
+            );
+        }
+    }
+
+    found
+}
+
+/// The domains in the first line of a server block.
+fn zones<'a>(words: &[&'a str]) -> Vec<&'a str> {
+    words
         .iter()
         .flat_map(|word| word.split(','))
         .filter(|zone| !zone.is_empty())
@@ -257,13 +325,31 @@ fn resolvers(forward: &Directive<'_>) -> Result<Vec<SocketAddr>, String> {
 }
 
 fn outside(text: &str, domain: &Name) -> Result<Name, String> {
-    let name = name(text)?;
+    let name = match reverse_zone(text) {
+        Some(zone) => zone,
+        None => name(text)?,
+    };
 
     if domain.zone_of(&name) {
         Err(format!("{text:.80} belongs to the cluster"))
     } else {
         Ok(name)
     }
+}
+
+/// The zone of the reverse lookups in a range such as `10.1.0.0/16`, if the range ends with a label.
+fn reverse_zone(range: &str) -> Option<Name> {
+    let (address, prefix) = range.split_once('/')?;
+    let address: IpAddr = address.parse().ok()?;
+    let prefix: usize = prefix.parse().ok()?;
+    let label_bits = if address.is_ipv4() { 8 } else { 4 };
+
+    if !prefix.is_multiple_of(label_bits) {
+        return None;
+    }
+
+    // The name ends with two labels, such as in-addr.arpa.
+    Some(Name::from(address).trim_to(prefix / label_bits + 2))
 }
 
 fn name(text: &str) -> Result<Name, String> {
@@ -398,13 +484,38 @@ mod tests {
             ),
             (
                 "a.override",
-                "hosts {\n 192.0.2.1 a.test\n}",
-                "it is not supported",
+                "hosts {\n 192.0.2.1 a.test\n fallthrough\n}",
+                "a.test. [192.0.2.1]",
+            ),
+            (
+                "a.override",
+                "template IN A a.test {\n answer x\n}",
+                "a.test. []|it is not supported",
+            ),
+            (
+                "a.override",
+                "rewrite stop name suffix .a.test .b.test answer auto",
+                "a.test. []|only `rewrite name FROM TO` is supported",
+            ),
+            (
+                "a.server",
+                ".:53 {\n hosts /etc/other {\n 192.0.2.1 x.a.test\n }\n file db b.test\n}",
+                "x.a.test. []|b.test. []|`hosts /etc/other` is not supported",
+            ),
+            (
+                "a.server",
+                "10.1.0.0/16 { forward . 192.0.2.1 }",
+                "1.10.in-addr.arpa. [192.0.2.1:53]",
+            ),
+            (
+                "a.server",
+                "a.test:53{\n forward . 192.0.2.1\n}",
+                "a.test. []|a.server has unbalanced braces, or ends in neither .server nor .override",
             ),
             (
                 "a.server",
                 "a.test {",
-                "a.server has unbalanced braces, or ends in neither .server nor .override",
+                "a.test. []|a.server has unbalanced braces, or ends in neither .server nor .override",
             ),
         ] {
             let custom = CustomCorefile::parse(
