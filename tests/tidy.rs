@@ -18,6 +18,8 @@ mod field_paths;
 mod generic_code;
 #[path = "tidy/imports.rs"]
 mod imports;
+#[path = "tidy/kernel.rs"]
+mod kernel;
 #[path = "tidy/language.rs"]
 mod language;
 #[path = "tidy/layout.rs"]

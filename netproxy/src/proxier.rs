@@ -6,6 +6,7 @@
 
 mod ipvs;
 mod nftables;
+mod node_sets;
 
 use std::future::Future;
 use std::io;

@@ -9,7 +9,7 @@
 //! ```text
 //! service-ips        10.96.0.7 . tcp . 80 : goto service/default/web/tcp/http
 //! service/…          ip daddr 10.96.0.7 ip saddr != 10.244.0.0/16 jump mark-for-masquerade
-//!                    numgen random mod 2 vmap { 0 : goto endpoint/…/10.244.0.5/8080, 1 : … }
+//!                    meta random vmap { 0-2147483647 : goto endpoint/…/10.244.0.5/8080, 2147483648-4294967295 : … }
 //! endpoint/…         ip saddr 10.244.0.5 jump mark-for-masquerade
 //!                    meta l4proto tcp dnat to 10.244.0.5:8080
 //! ```
@@ -18,6 +18,7 @@
 
 mod base;
 mod element;
+mod node;
 mod objects;
 mod slots;
 mod transaction;
@@ -27,5 +28,6 @@ pub use base::{
     loopback_guard, prerouting, syntax,
 };
 pub use element::{NftElement, NftField, bytes};
+pub use node::{NodeAddress, node_objects};
 pub use objects::{CLUSTER_IPS, LOOPS, ipvs_exceptions, table_objects};
 pub use transaction::{ElementChange, NftTransaction, TableObjects};

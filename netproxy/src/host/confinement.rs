@@ -178,7 +178,8 @@ pub fn confining_rules(pods: &[IpRange], hosts: &BTreeSet<IpAddr>, allowed: &[Ip
     pods.iter().map(|pods| table(*pods, hosts, allowed)).collect()
 }
 
-/// Packets that IPVS has sent to a backend are not forwarded, and can only be dropped as they leave.
+/// Packets that IPVS has sent to a backend are not forwarded, and can only be dropped as they leave. Unlike the
+/// node's own packets, they have an input device.
 fn table(pods: IpRange, hosts: &BTreeSet<IpAddr>, allowed: &[IpRange]) -> String {
     let family = pods.family();
     let FamilySyntax { ip, .. } = syntax(family);
@@ -210,10 +211,9 @@ fn table(pods: IpRange, hosts: &BTreeSet<IpAddr>, allowed: &[IpRange]) -> String
     ct direction reply accept
     ct state related accept
     oifname \"lo\" accept
-    fib saddr type local accept
 {accepted}  }}
   chain forward {{ type filter hook forward priority 0; jump exempt; reject with {icmp} type admin-prohibited; }}
-  chain postrouting {{ type filter hook postrouting priority 80; jump exempt; drop; }}
+  chain postrouting {{ type filter hook postrouting priority 80; meta iif 0 accept; jump exempt; drop; }}
 }}
 ",
         removal(family)

@@ -193,11 +193,11 @@ fn sample(pods: IpRange) -> String {
         "table {ip} kontiki-sample {{
   chain input {{
     type filter hook input priority 0;
-    ct state new fib daddr type local reject
+    ct state new reject
   }}
   chain prerouting {{
     type nat hook prerouting priority dstnat;
-    numgen random mod 2 == 0 dnat to {backend}
+    meta random and 1 == 0 dnat to {backend}
   }}
   chain postrouting {{
     type nat hook postrouting priority srcnat;

@@ -55,6 +55,10 @@ impl Ipvs {
 
     /// Like [`Self::open`], for virtual servers with this scheduler.
     pub(crate) fn open_with(scheduler: IpvsScheduler) -> io::Result<Self> {
+        if !settings::shows_input_device() {
+            return Err(io::Error::other("NetworkPolicies with IPVS need Linux 5.5"));
+        }
+
         let mut generic = Netlink::open(NETLINK_GENERIC)?;
         let family = IpvsFamilyId::find(&mut generic)?;
 

@@ -149,12 +149,23 @@ fn tune(root: &Path, cpus: u64) {
 /// From Linux 4.1 to 5.8, IPVS delays a connection from a port that the client has used before by a second, or sends it to
 /// a removed backend, depending on this setting. The second is avoided, as upstream does.
 fn needs_connection_reuse(release: &str) -> bool {
+    ((4, 1)..(5, 9)).contains(&version(release))
+}
+
+/// Whether rules at the hook `postrouting` see the input device of a packet, as they do since Linux 5.5. Otherwise they take
+/// the packets that IPVS sends on for the node's own, to which no NetworkPolicy applies.
+pub(super) fn shows_input_device() -> bool {
+    let release = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
+    version(&release) >= (5, 5)
+}
+
+/// The first two numbers of the kernel's release.
+fn version(release: &str) -> (u32, u32) {
     let mut parts = release
         .split(['.', '-'])
         .map_while(|part| part.parse::<u32>().ok());
 
-    let version = (parts.next().unwrap_or(0), parts.next().unwrap_or(0));
-    ((4, 1)..(5, 9)).contains(&version)
+    (parts.next().unwrap_or(0), parts.next().unwrap_or(0))
 }
 
 /// Changes a setting that is lower. The administrator may have chosen a larger value.

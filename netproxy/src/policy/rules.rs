@@ -6,7 +6,7 @@
 //! chain ingress-7-shop/db    ip saddr @group-8 tcp dport 5432 accept
 //! ```
 //! The first packet of a connection is checked as it leaves the node or its bridge. There it has the address of the backend
-//! that either proxy mode has selected, and still the address of its sender.
+//! that either proxy mode has selected, and still the address of its sender. The node's own packets are not checked.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -104,6 +104,8 @@ pub fn base(family: IpFamily) -> String {
     let diverted_udp = dns_fallback::diverted_packets(Protocol::Udp);
     let diverted_tcp = dns_fallback::diverted_packets(Protocol::Tcp);
 
+    // Packets that are routed or bridged pass the hook `forward`. Those that IPVS sends on pass only `postrouting`, where their
+    // input device tells them from the node's own.
     format!(
         "{}table {ip} {TABLE} {{
   comment \"Kubernetes network policies\"
@@ -112,13 +114,16 @@ pub fn base(family: IpFamily) -> String {
   chain exempt {{
     ct state established,related accept
     oifname \"lo\" accept
-    fib saddr type local accept
     {diverted_udp} accept
     {diverted_tcp} accept
     {link}
   }}
-  chain check-egress {{ type filter hook postrouting priority 90; jump exempt; {ip} saddr vmap @egress; }}
-  chain check-ingress {{ type filter hook postrouting priority 91; jump exempt; {ip} daddr vmap @ingress; }}
+  chain check-egress {{ jump exempt; {ip} saddr vmap @egress; }}
+  chain check-ingress {{ jump exempt; {ip} daddr vmap @ingress; }}
+  chain forward-egress {{ type filter hook forward priority 90; goto check-egress; }}
+  chain forward-ingress {{ type filter hook forward priority 91; goto check-ingress; }}
+  chain postrouting-egress {{ type filter hook postrouting priority 90; meta iif != 0 goto check-egress; }}
+  chain postrouting-ingress {{ type filter hook postrouting priority 91; meta iif != 0 goto check-ingress; }}
 }}
 ",
         removal(family)

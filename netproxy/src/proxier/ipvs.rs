@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::node_sets::NodeSets;
 use super::{KernelState, Proxier};
 use crate::compile::ipvs::{IpvsCommand, IpvsLedger, IpvsObjects, base, objects};
 use crate::compile::nftables::{ClusterNetworks, NftTransaction, TABLE, TableObjects, ipvs_exceptions};
@@ -25,6 +26,7 @@ const AUDIT_INTERVAL: Duration = Duration::from_secs(5);
 pub struct IpvsProxier {
     kernel: Ipvs,
     watch: AddressWatch,
+    node_sets: NodeSets,
     networks: Vec<ClusterNetworks>,
     node: BTreeSet<IpAddr>,
     ledger: IpvsLedger,
@@ -49,6 +51,7 @@ impl IpvsProxier {
         Ok(Self {
             kernel,
             watch,
+            node_sets: NodeSets::open()?,
             networks,
             node: BTreeSet::new(),
             ledger: IpvsLedger::default(),
@@ -245,6 +248,11 @@ impl IpvsProxier {
         self.execute(&commands)
     }
 
+    fn update_node_sets(&mut self, transaction: &mut NftTransaction) -> io::Result<()> {
+        self.node_sets
+            .update(transaction, &self.networks, Some(self.kernel.device()))
+    }
+
     fn remove_drained(&mut self) -> io::Result<()> {
         let mut commands = Vec::new();
 
@@ -312,6 +320,8 @@ impl Proxier for IpvsProxier {
                 .push_str(&Nft.affinities(networks.family, &new).await?);
         }
 
+        self.node_sets.forget();
+        self.update_node_sets(&mut transaction)?;
         self.kernel.commit(&transaction).await?;
         self.execute(&commands)?;
         changes.iter().for_each(|change| self.record_node_ports(change));
@@ -363,6 +373,9 @@ impl Proxier for IpvsProxier {
         }
 
         if std::mem::take(&mut self.node_changed) {
+            let mut transaction = NftTransaction::new(TABLE);
+            self.update_node_sets(&mut transaction)?;
+            self.kernel.commit(&transaction).await?;
             self.update_node_ports()?;
         }
 

@@ -3,19 +3,21 @@
 use std::collections::BTreeMap;
 use std::io;
 
+use super::node_sets::NodeSets;
 use super::{KernelState, Proxier};
 use crate::compile::nftables::{
     ANNOUNCED, CLUSTER_IPS, ClusterNetworks, LOOPS, NftElement, NftField, NftTransaction, TABLE,
     TableObjects, base, table_objects,
 };
 use crate::diff::{FrontendChange, udp_backends};
-use crate::kernel::{Nft, NftTables, delete_flows};
+use crate::kernel::{AddressWatch, Nft, NftTables, delete_flows};
 use crate::model::{CHECKED_SIZE_MAX, Frontend};
 
 /// Implements Services with nftables rules.
-#[derive(Debug)]
 pub struct NftablesProxier {
     tables: NftTables,
+    watch: AddressWatch,
+    node_sets: NodeSets,
     networks: Vec<ClusterNetworks>,
     shared: SharedElements,
     kernel_state: KernelState,
@@ -75,6 +77,8 @@ impl NftablesProxier {
     pub fn open(networks: Vec<ClusterNetworks>) -> io::Result<Self> {
         Ok(Self {
             tables: NftTables::open()?,
+            watch: AddressWatch::open(None)?,
+            node_sets: NodeSets::open()?,
             networks,
             shared: SharedElements::default(),
             kernel_state: KernelState::default(),
@@ -116,6 +120,11 @@ impl NftablesProxier {
             transaction.change(networks.family, &old, &new);
         }
 
+        if fixed.is_some() {
+            self.node_sets.forget();
+            self.node_sets.update(&mut transaction, &self.networks, None)?;
+        }
+
         if cfg!(debug_assertions) && self.shared.is_small() {
             self.shared.check();
         }
@@ -142,6 +151,19 @@ impl Proxier for NftablesProxier {
     async fn probe(&mut self) -> io::Result<()> {
         let script: String = self.networks.iter().map(base).collect();
         Nft.check(&script).await
+    }
+
+    async fn wait_for_work(&mut self) {
+        self.watch.changed().await;
+    }
+
+    async fn maintain(&mut self) -> io::Result<()> {
+        self.kernel_state.begin();
+        let mut transaction = NftTransaction::new(TABLE);
+        self.node_sets.update(&mut transaction, &self.networks, None)?;
+        self.tables.commit(&transaction).await?;
+        self.kernel_state.confirm();
+        Ok(())
     }
 
     fn sent_bytes(&self) -> u64 {
@@ -223,7 +245,7 @@ mod tests {
 
         let rules: Vec<&str> = script
             .lines()
-            .filter(|rule| rule.contains("fib daddr type local"))
+            .filter(|rule| rule.contains("@nodeport-ips"))
             .collect();
 
         assert_eq!(rules.len(), 5);

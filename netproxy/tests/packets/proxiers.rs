@@ -23,8 +23,6 @@ pub trait TestedProxier: Proxier {
     fn affinity_after_close(&self) -> Duration;
     /// The number of backends that are being drained.
     fn draining(&self) -> usize;
-    /// Whether `maintain` has to run after a change of the node's addresses.
-    const NEEDS_MAINTENANCE: bool;
     /// Whether a client can use one source port for a Service and for a direct connection to its backend. The kernel's IPVS
     /// cannot tell their replies apart (docs/decisions/0005-ipvs.md).
     const SHARES_PORTS: bool;
@@ -33,7 +31,6 @@ pub trait TestedProxier: Proxier {
 }
 
 impl TestedProxier for NftablesProxier {
-    const NEEDS_MAINTENANCE: bool = false;
     const SHARES_PORTS: bool = true;
     const KEEPS_FLOWS: bool = true;
 
@@ -47,7 +44,6 @@ impl TestedProxier for NftablesProxier {
 }
 
 impl TestedProxier for IpvsProxier {
-    const NEEDS_MAINTENANCE: bool = true;
     const SHARES_PORTS: bool = false;
     const KEEPS_FLOWS: bool = false;
 
@@ -87,10 +83,15 @@ pub fn nftables_with(
     node_ports: &OpenRanges,
     settings: ServiceProxySettings,
 ) -> (Runtime, NftablesProxier) {
-    let has_slots = wants_slots && runtime().block_on(netproxy::kernel::Nft.has_slots());
-    let networks = networks(has_slots, node_ports, settings);
+    let runtime = runtime();
+    let has_slots = wants_slots && runtime.block_on(netproxy::kernel::Nft.has_slots());
 
-    (runtime(), NftablesProxier::open(networks).expect("netfilter"))
+    let proxier = {
+        let _inside = runtime.enter();
+        NftablesProxier::open(networks(has_slots, node_ports, settings)).expect("netfilter")
+    };
+
+    (runtime, proxier)
 }
 
 /// Returns a proxier with IPVS and a runtime for it.

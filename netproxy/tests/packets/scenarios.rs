@@ -467,10 +467,7 @@ fn node_ports_use_new_addresses<P: TestedProxier>(
 ) -> Result<(), String> {
     proxied.set("ab");
     net.add_node_address("192.0.2.77/24");
-
-    if P::NEEDS_MAINTENANCE {
-        proxied.maintain();
-    }
+    proxied.maintain();
 
     let to = (std::net::Ipv4Addr::new(192, 0, 2, 77), NODE_PORT).into();
     expect(&request(net, Flow::Tcp, "client", to, "ab node"), "ab node")
@@ -485,6 +482,7 @@ fn a_held_address_has_no_node_ports<P: TestedProxier>(
     let held = net.destination("balancer", IpFamily::V4);
     let own = net.destination("nodeport", IpFamily::V4);
     net.add_node_address(&format!("{}/32", held.ip()));
+    proxied.maintain();
 
     let cases = [
         (held, "ab node"),

@@ -32,21 +32,16 @@ pub const POD_SET: &str = "pods";
 /// Services share its elements.
 pub const ANNOUNCED: &str = "announced-ips";
 
+/// The set of the node's addresses at which node ports open.
+pub(super) const NODE_PORT_IPS: &str = "nodeport-ips";
+
+/// The set of the node's addresses, each with the device that has it.
+pub(super) const DEVICE_IPS: &str = "device-ips";
+
 impl ClusterNetworks {
     /// The condition that the destination of a packet is an address with node ports.
     pub fn has_node_ports(&self) -> String {
-        let FamilySyntax { ip, loopback, .. } = syntax(self.family);
-        let local = format!("fib daddr type local {ip} daddr != {loopback}");
-
-        match self.node_ports.of(self.family) {
-            None => local,
-            // A set cannot be empty, so the condition contradicts itself instead.
-            Some(ranges) if ranges.is_empty() => format!("{local} {ip} daddr {loopback}"),
-            Some(ranges) => {
-                let ranges: Vec<String> = ranges.iter().map(ToString::to_string).collect();
-                format!("{local} {ip} daddr {{ {} }}", ranges.join(", "))
-            }
-        }
+        format!("{} daddr @{NODE_PORT_IPS}", syntax(self.family).ip)
     }
 
     /// What a rule compares an address with to recognize a pod.
@@ -142,7 +137,7 @@ pub fn prerouting(networks: &ClusterNetworks, has_node_ports: &str) -> String {
   }}
   chain nat-prerouting {{
     type nat hook prerouting priority dstnat;
-    {ip} saddr {pods} fib daddr . iif type local jump remote-pods
+    {ip} saddr {pods} {ip} daddr . meta iif @{DEVICE_IPS} jump remote-pods
     jump services
   }}
 }}
@@ -150,16 +145,17 @@ pub fn prerouting(networks: &ClusterNetworks, has_node_ports: &str) -> String {
     )
 }
 
-/// The sets and chains for frontends at addresses.
+/// The sets of the node's addresses, and the sets and chains for frontends at addresses.
 pub fn address_definitions(networks: &ClusterNetworks) -> String {
     let FamilySyntax { ip, address, .. } = syntax(networks.family);
     let key = format!("{ip} daddr . meta l4proto . th dport");
+    let key_type = format!("{address} . inet_proto . inet_service");
+    let of_frontends = definitions(networks, "ips", &key, &key_type);
 
-    definitions(
-        networks,
-        "ips",
-        &key,
-        &format!("{address} . inet_proto . inet_service"),
+    format!(
+        "  set {NODE_PORT_IPS} {{ type {address}; }}
+  set {DEVICE_IPS} {{ type {address} . iface_index; }}
+{of_frontends}"
     )
 }
 

@@ -16,8 +16,10 @@ pub enum NftField {
     Protocol(Protocol),
     /// A port number.
     Port(u16),
-    /// A number that `numgen` draws.
+    /// Some bits of `meta random`, which `nft` takes to be in the byte order of the network.
     Slot(u32),
+    /// The index of a network device.
+    Device(u32),
 }
 
 /// An element of a set or of a map.
@@ -52,7 +54,8 @@ pub fn bytes(fields: &[NftField]) -> Vec<u8> {
             NftField::Address(IpAddr::V6(address)) => bytes.extend(address.octets()),
             NftField::Protocol(protocol) => bytes.push(protocol.number()),
             NftField::Port(port) => bytes.extend(port.to_be_bytes()),
-            NftField::Slot(slot) => bytes.extend(slot.to_ne_bytes()),
+            NftField::Slot(slot) => bytes.extend(slot.to_be_bytes()),
+            NftField::Device(index) => bytes.extend(index.to_ne_bytes()),
         }
 
         bytes.resize(bytes.len().next_multiple_of(4), 0);
@@ -75,6 +78,7 @@ impl fmt::Display for NftElement {
                 NftField::Protocol(protocol) => protocol.number().fmt(out),
                 NftField::Port(port) => port.fmt(out),
                 NftField::Slot(slot) => slot.fmt(out),
+                NftField::Device(index) => index.fmt(out),
             }?;
         }
 

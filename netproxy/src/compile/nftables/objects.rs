@@ -313,10 +313,11 @@ impl NftCompiler<'_> {
         self.objects.chains.insert(chain.clone(), rules);
         let ip = syntax(self.frontend.family).ip;
 
+        // The packets of the node itself have arrived at no device.
         vec![
             format!("{ip} saddr {} goto {chain}", self.networks.pod_match()),
-            "fib saddr type local jump mark-for-masquerade".to_owned(),
-            format!("fib saddr type local goto {chain}"),
+            "meta iif 0 jump mark-for-masquerade".to_owned(),
+            format!("meta iif 0 goto {chain}"),
         ]
     }
 
@@ -336,15 +337,10 @@ impl NftCompiler<'_> {
                 ));
             }
 
-            choices.push(format!("{number} : goto {chain}"));
+            choices.push(format!("{} : goto {chain}", random_share(number, backends.len())));
         }
 
-        rules.push(format!(
-            "numgen random mod {} vmap {{ {} }}",
-            backends.len(),
-            choices.join(", ")
-        ));
-
+        rules.push(format!("meta random vmap {{ {} }}", choices.join(", ")));
         rules
     }
 
@@ -428,9 +424,31 @@ impl NftCompiler<'_> {
     }
 }
 
+/// One of `count` equal ranges that together contain every value of `meta random`.
+fn random_share(index: usize, count: usize) -> String {
+    let start = |index: usize| ((index as u64) << u32::BITS) / count as u64;
+    format!("{}-{}", start(index), start(index + 1) - 1)
+}
+
 /// 32-bit FNV-1a. Names in the kernel have to be the same in every run and build, which this hash guarantees.
 fn fingerprint(text: &str) -> u32 {
     text.bytes().fold(0x811c_9dc5, |hash, byte| {
         (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193)
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A number in a gap would select no backend.
+    #[test]
+    fn the_shares_of_the_backends_have_no_gaps() {
+        assert_eq!(random_share(0, 1), "0-4294967295");
+
+        assert_eq!(
+            [0, 1, 2].map(|index| random_share(index, 3)),
+            ["0-1431655764", "1431655765-2863311529", "2863311530-4294967295"]
+        );
+    }
 }

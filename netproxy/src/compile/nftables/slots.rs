@@ -16,10 +16,13 @@ const DRAWS: usize = 8;
 /// Returns the sets, the map and the chains for frontends that `key` identifies. Packets enter at `select-KIND`.
 pub fn definitions(ip: &str, kind: &str, key: &str) -> String {
     let mut text =
-        format!("  map {kind}-backends {{ typeof {key} . numgen random mod 1 : {ip} daddr . th dport; }}\n");
+        format!("  map {kind}-backends {{ typeof meta random . {key} : {ip} daddr . th dport; }}\n");
 
+    // The slot is the first part of the key. Elsewhere it needs parentheses, which `nft list` omits, so that a saved ruleset
+    // could not be loaded.
     let draw = |slots: usize| {
-        format!("    dnat {ip} addr . port to {key} . numgen random mod {slots} map @{kind}-backends\n")
+        let mask = slots - 1;
+        format!("    dnat {ip} addr . port to meta random and {mask} . {key} map @{kind}-backends\n")
     };
 
     let mut select = String::new();
@@ -56,7 +59,7 @@ pub fn elements(kind: &str, key: &[NftField], backends: &[SocketAddr]) -> Vec<Nf
 
     let slots = backends.iter().zip(0..).map(|(backend, slot)| NftElement {
         set: format!("{kind}-backends").into(),
-        key: [key, &[NftField::Slot(slot)]].concat(),
+        key: [&[NftField::Slot(slot)], key].concat(),
         value: vec![NftField::Address(backend.ip()), NftField::Port(backend.port())],
     });
 
