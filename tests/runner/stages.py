@@ -191,6 +191,12 @@ KUBECTL = Stage(
     ),
     long=(
         Part(
+            'fabric8',
+            shows='the Java client of fabric8',
+            takes=patterns('tests::server clients::fabric8'),
+            steps=[install('java'), server_tests('clients::fabric8')],
+        ),
+        Part(
             'import',
             shows='the import of 100,000 objects',
             steps=[

@@ -1,5 +1,5 @@
 //! Unmodified clients of users against a cluster that the test starts: client-go, controller-runtime, helm 3 and 4, the
-//! official Python and JavaScript clients, and kube-rs.
+//! official Python and JavaScript clients, fabric8's for Java, and kube-rs.
 //!
 //! Each program has a separate folder and prints `ok NAME` after each successful check. A test fails with the first
 //! difference that its program reports. With `KONTIKI_CLIENTS_ON=upstream`, the same checks run on upstream's control
@@ -162,6 +162,23 @@ fn javascript() -> Result<()> {
     program::run("javascript", &mut command, &mut Target::start()?)
 }
 
+/// Only `./x test full` runs it, after `.ci/deps java`.
+#[test]
+fn fabric8() -> Result<()> {
+    let Some(jars) = fetched("java")? else {
+        return Ok(());
+    };
+
+    let mut command = Command::new("java");
+
+    command
+        .args(["-XX:TieredStopAtLevel=1", "-cp"])
+        .arg(jars.join("*"))
+        .arg(folder("java").join("Check.java"));
+
+    program::run("fabric8", &mut command, &mut Target::start()?)
+}
+
 fn helm(name: &str, helm: Helm) -> Result<()> {
     let Some(binary) = fetched(name)? else {
         return Ok(());
@@ -182,7 +199,7 @@ fn fetched(name: &str) -> Result<Option<PathBuf>> {
 
     if !path.exists() {
         skipped::report!(
-            "{name} was not tested: {} does not exist (.ci/deps clients installs it)",
+            "{name} was not tested: {} does not exist (.ci/deps installs it)",
             path.display()
         );
 
