@@ -470,15 +470,6 @@ async fn a_broken_webhook_cannot_stop_the_cluster_from_healing() {
     )
     .await;
 
-    must(
-        &client,
-        201,
-        "POST",
-        "/api/v1/nodes",
-        &json!({"metadata": {"name": "n"}}),
-    )
-    .await;
-
     let pod = |name: &str, app: &str| {
         json!({"metadata": {"name": name, "labels": {"app": app}}, "spec": {
             "automountServiceAccountToken": false, "containers": [{"name": "c", "image": "i"}]}})
@@ -646,6 +637,22 @@ async fn the_pod_of_a_broken_webhook_gets_what_it_needs_and_no_other_does() {
         "rules": [{"apiGroups": ["*"], "apiVersions": ["*"], "operations": ["*"], "resources": ["*/*"]}]});
 
     configure(&admin, "validating", "all", vec![hook]).await;
+
+    // The cluster reports its state. For others, the failure policy holds.
+    let state = json!({"metadata": {"name": "state"}});
+    let slice = json!({"metadata": {"name": "state"}, "addressType": "IPv4"});
+
+    for (path, object) in [
+        ("/api/v1/nodes", &state),
+        ("/api/v1/namespaces/default/endpoints", &state),
+        (
+            "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices",
+            &slice,
+        ),
+    ] {
+        must(&admin, 500, "POST", path, object).await;
+        must(&controller, 201, "POST", path, object).await;
+    }
 
     for ((name, code), uid) in [("own", 201), ("other", 500)].into_iter().zip(uids) {
         let token = json!({"spec": {"boundObjectRef": {"apiVersion": "v1", "kind": "Pod", "name": name, "uid": uid}}});

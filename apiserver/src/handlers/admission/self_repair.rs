@@ -1,7 +1,9 @@
 //! Writes that broken webhooks and policies must not stop, because the cluster needs them to repair itself. A server
 //! without controllers repairs nothing, so it has only upstream's exemption of configurations.
 
-use crate::state::reviewers::WriteTarget;
+use access::{groups, users};
+
+use crate::state::reviewers::{ReviewedWrite, WriteTarget};
 
 /// The API group of webhook configurations, policies and bindings.
 const GROUP: &str = "admissionregistration.k8s.io";
@@ -35,16 +37,35 @@ pub(super) fn is_review(target: &WriteTarget<'_>) -> bool {
         )
 }
 
-/// Whether a write reports the state of nodes, pods and endpoints. It is accepted even if a webhook does not answer or an
-/// expression fails, because nothing can be repaired without it.
-pub(super) fn reports_state(target: &WriteTarget<'_>) -> bool {
+/// Whether the cluster itself reports the state of nodes, pods and endpoints. Such a write is accepted even if a webhook does not
+/// answer or an expression fails, because nothing can be repaired without it. For other writers, the failure policy holds.
+pub(super) fn reports_state(write: &ReviewedWrite<'_>) -> bool {
+    let target = &write.target;
     let resource = &target.kind.resource;
 
-    !target.cluster.server_options.is_standalone()
-        && matches!(
-            (resource.group.as_str(), resource.plural.as_str(), target.sub),
-            ("", "nodes" | "endpoints", _)
-                | ("discovery.k8s.io", "endpointslices", _)
-                | ("", "pods", "status" | "binding")
-        )
+    if target.cluster.server_options.is_standalone() {
+        return false;
+    }
+
+    match (resource.group.as_str(), resource.plural.as_str(), target.sub) {
+        // CNI plugins in any namespace report there. It needs a role for the whole cluster.
+        ("", "nodes", "status") => true,
+        ("", "nodes" | "endpoints", _)
+        | ("discovery.k8s.io", "endpointslices", _)
+        | ("", "pods", "status" | "binding") => {
+            is_component(write) || [users::APISERVER, users::PROXY].contains(&write.user.name.as_str())
+        }
+        _ => false,
+    }
+}
+
+/// Whether the writer is a node, the scheduler or a controller in `kube-system`.
+pub(super) fn is_component(write: &ReviewedWrite<'_>) -> bool {
+    let user = write.user;
+
+    user.in_group(groups::NODES)
+        || [users::CONTROLLER_MANAGER, users::SCHEDULER].contains(&user.name.as_str())
+        || user
+            .as_service_account()
+            .is_some_and(|(namespace, _)| namespace == "kube-system")
 }

@@ -166,7 +166,7 @@ fn find<'a>(
         };
 
         let form = ReviewedForm::new(&write.target, kind, translated);
-        let ignores = policy.ignores_failures || self_repair::reports_state(&write.target);
+        let ignores = policy.ignores_failures || self_repair::reports_state(write);
 
         for binding in &bound.bindings {
             if let Some(constraints) = &binding.constraints
@@ -224,7 +224,7 @@ impl Invocation<'_> {
     fn note(&self, write: &ReviewedWrite<'_>, why: &str, failures: &mut MutationFailures) {
         let Self { policy, binding, .. } = self;
 
-        if !policy.ignores_failures && !self_repair::reports_state(&write.target) {
+        if !policy.ignores_failures && !self_repair::reports_state(write) {
             let text = format!(
                 "policy '{}' with binding '{}' denied request: {why}",
                 policy.name, binding.name

@@ -174,6 +174,12 @@ async fn a_policy_against_everything_cannot_stop_repairs() {
         )
         .await;
 
+    let endpoints = json!({"metadata": {"name": "of-a-user"}});
+    let (code, answer) = server
+        .ask("POST", "/api/v1/namespaces/default/endpoints", endpoints)
+        .await;
+    assert_eq!(code, 403, "{answer}");
+
     let status = json!({"status": {"phase": "Running"}});
     let (code, answer) = server.ask("PATCH", "/api/v1/nodes/n/status", status).await;
     assert_eq!(code, 200, "{answer}");

@@ -173,7 +173,7 @@ impl ValidationRun<'_> {
 
     /// Whether a failed expression is ignored.
     fn ignores_failures(&self, policy: &CompiledPolicy) -> bool {
-        policy.ignores_failures || self_repair::reports_state(&self.write.target)
+        policy.ignores_failures || self_repair::reports_state(self.write)
     }
 
     /// Refuses the write because a policy or binding cannot be used, unless the failure policy ignores this.

@@ -1,11 +1,11 @@
 //! Writes that are accepted although a webhook does not answer.
 
 use super::hook::AdmissionWebhook;
-use crate::handlers::admission::self_repair;
+use crate::handlers::admission::self_repair::{self, is_component};
 use crate::remote::EgressScope;
 use crate::resources::storage::objects::StoredObjectView;
 use crate::state::reviewers::ReviewedWrite;
-use access::{groups, users};
+use access::users;
 use kinds::tree;
 use schema::Tree;
 
@@ -27,7 +27,7 @@ pub(super) fn is_accepted_without(
         return false;
     }
 
-    if self_repair::reports_state(target) || founds_copy(write, object) {
+    if self_repair::reports_state(write) || founds_copy(write, object) {
         return true;
     }
 
@@ -198,17 +198,6 @@ impl WebhookPods<'_> {
 
         pods.any(|pod| holds(&pod))
     }
-}
-
-/// Whether the writer is a node, the scheduler or a controller in `kube-system`.
-fn is_component(write: &ReviewedWrite<'_>) -> bool {
-    let user = write.user;
-
-    user.in_group(groups::NODES)
-        || [users::CONTROLLER_MANAGER, users::SCHEDULER].contains(&user.name.as_str())
-        || user
-            .as_service_account()
-            .is_some_and(|(namespace, _)| namespace == "kube-system")
 }
 
 fn owned_pairs(object: &Tree, place: &str) -> Vec<(String, String)> {
