@@ -19,6 +19,7 @@ mod overlay;
 mod probe;
 mod reach;
 mod replies;
+mod senders;
 mod table;
 mod underlay;
 mod wireguard;
@@ -41,6 +42,8 @@ pub(crate) use masquerade::TABLE as MASQUERADE_TABLE;
 use overlay::{VxlanEntry, VxlanOverlay};
 pub(crate) use reach::{KEY as WIREGUARD_KEY, NETWORKS};
 use reach::{NodeRouting, PodRoute, PodTransport, RoutingView};
+use senders::SenderFilter;
+pub(crate) use senders::TABLE as SENDERS_TABLE;
 use table::{KernelRouteTable, TunnelDevices};
 use underlay::Underlay;
 use wireguard::WireGuard;
@@ -133,6 +136,8 @@ pub struct PodRoutes {
     unreadable: BTreeSet<String>,
     encrypts: bool,
     always_tunnels: bool,
+    servers: BTreeSet<IpAddr>,
+    senders: SenderFilter,
     /// The servers in other networks. Without a node, they send packets to the VXLAN device.
     far_servers: BTreeSet<IpAddr>,
     /// The devices that exist now.
@@ -165,6 +170,8 @@ impl PodRoutes {
             // Servers without a node have no key.
             encrypts: options.encrypts && options.node.is_some(),
             always_tunnels: options.always_tunnels,
+            servers: BTreeSet::new(),
+            senders: SenderFilter::new(IpFamily::of(options.address)),
             far_servers: BTreeSet::new(),
             devices: TunnelDevices::default(),
             wireguard: None,
@@ -250,7 +257,7 @@ impl PodRoutes {
 
             let present: BTreeSet<VxlanEntry> = overlay.list()?.into_iter().collect();
 
-            if !self.wanted_entries().is_subset(&present) {
+            if !self.wanted_entries().is_subset(&present) || self.senders.is_lost()? {
                 return Ok(false);
             }
         }
@@ -402,12 +409,26 @@ impl PodRoutes {
 
         let has_changed = far != self.far_servers;
         self.far_servers = far;
+        self.servers = servers.iter().copied().collect();
 
-        if has_changed && self.is_applied {
-            self.replace_all().await?;
+        if !self.is_applied {
+            return Ok(());
         }
 
+        if has_changed {
+            return self.replace_all().await;
+        }
+
+        self.is_applied = false;
+        self.senders.set_hosts(self.hosts()).await?;
+        self.is_applied = true;
         Ok(())
+    }
+
+    /// The addresses of the other hosts of the cluster.
+    fn hosts(&self) -> BTreeSet<IpAddr> {
+        let of_nodes = self.reached().flat_map(|routing| &routing.senders);
+        of_nodes.chain(&self.servers).copied().collect()
     }
 
     fn is_incomplete(&self) -> bool {
@@ -472,11 +493,20 @@ impl PodRoutes {
     pub async fn replace_all(&mut self) -> io::Result<()> {
         self.is_applied = false;
 
+        // Before the device is created, so that it takes no packet of another sender.
+        if self.needs_vxlan() {
+            self.filter_senders().await?;
+        }
+
         // One node with a distant address must not take away the routes of a host that has no VXLAN.
         let mut rejected = match self.prepare_vxlan() {
             Err(error) if !self.requires_vxlan() => tolerated(Err(error))?,
             prepared => prepared?,
         };
+
+        if !self.needs_vxlan() {
+            self.senders.remove().await?;
+        }
 
         self.prepare_wireguard().await?;
 
@@ -514,6 +544,17 @@ impl PodRoutes {
         match rejected {
             Some(error) => Err(error),
             None => Ok(()),
+        }
+    }
+
+    /// A server without a node needs neither root nor the program `nft`.
+    async fn filter_senders(&mut self) -> io::Result<()> {
+        match self.senders.replace(&self.ranges, self.hosts()).await {
+            Err(error) if self.own.is_none() => {
+                tracing::warn!(%error, "cannot limit VXLAN to the hosts of the cluster; install nftables, or block UDP port 8472 for others");
+                Ok(())
+            }
+            result => result,
         }
     }
 
@@ -612,6 +653,10 @@ impl PodRoutes {
     async fn change(&mut self, before: &NodeRouting, after: &NodeRouting) -> io::Result<()> {
         self.is_applied = false;
         let mut rejected = None;
+
+        if before.senders != after.senders {
+            self.senders.set_hosts(self.hosts()).await?;
+        }
 
         // A server may have been a node too.
         let servers = self.server_entries();

@@ -29,6 +29,7 @@ pub async fn uninstall() -> io::Result<()> {
         let names = [
             TABLE,
             MASQUERADE_TABLE,
+            routes::SENDERS_TABLE,
             crate::policy::TABLE,
             crate::balancer::TABLE,
             crate::host::confinement::TABLE,

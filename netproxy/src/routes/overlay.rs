@@ -19,9 +19,9 @@ use crate::kernel::netlink::{NetlinkBody, NetlinkRequest, attribute};
 /// The name of the device.
 pub(crate) const DEVICE: &str = "kontiki-vxlan";
 /// The UDP port that nodes receive packets on.
-const PORT: u16 = 8472;
+pub(super) const PORT: u16 = 8472;
 /// The number of the network in each packet.
-const NETWORK: u32 = 107;
+pub(super) const NETWORK: u32 = 107;
 /// The bytes that the device adds to a packet: Ethernet, VXLAN, UDP, and IPv4 or IPv6.
 const OVERHEAD: u32 = 14 + 8 + 8;
 

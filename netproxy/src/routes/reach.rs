@@ -48,6 +48,8 @@ pub(super) struct PodRoute {
 pub(super) struct NodeRouting {
     /// The addresses of the node that pods reach with their own addresses.
     pub(super) addresses: BTreeSet<IpAddr>,
+    /// All addresses of another node. It may send to the VXLAN device from them.
+    pub(super) senders: Vec<IpAddr>,
     pub(super) routes: Vec<PodRoute>,
     /// The entries of the VXLAN device.
     pub(super) entries: BTreeSet<VxlanEntry>,
@@ -144,6 +146,7 @@ impl RoutingView<'_> {
 
         let mut reach = NodeRouting {
             addresses: near.iter().copied().filter(is_used).collect(),
+            senders: addresses.clone(),
             claim,
             ..NodeRouting::default()
         };

@@ -51,6 +51,7 @@ fn routes_follow_the_nodes() {
     other_hosts_see_the_address_of_the_node(&net);
     nodes_reach_pods(&net);
     the_ingress_proxy_is_recognized(&net);
+    only_hosts_send_to_the_vxlan_device(&net);
     let [one, two, far] = &mut routes;
 
     // Nodes in the same network need no device.
@@ -100,6 +101,65 @@ fn routes_follow_the_nodes() {
         assert_eq!(rest.concat(), "", "left on {node}");
         assert!(!devices(&net, node).contains("kontiki"), "left on {node}");
     }
+}
+
+/// The router stands for any other machine. The packets of `pod-far` would arrive with the address of its host.
+fn only_hosts_send_to_the_vxlan_device(net: &Net) {
+    let node = net.address("one", true);
+
+    let inbox = net.inside("pod-one", || {
+        UdpSocket::bind("0.0.0.0:7777").expect("a free port")
+    });
+    inbox
+        .set_read_timeout(Some(std::time::Duration::from_secs(20)))
+        .expect("a timeout");
+
+    for sender in ["router", "pod-far", "pod-two", "far"] {
+        let length = u8::try_from(sender.len()).expect("a short name");
+        let vxlan = [8, 0, 0, 0, 0, 0, 107, 0];
+        let ethernet = [2, 0x6b, 10, 0, 1, 1, 2, 0x6b, 10, 0, 2, 1, 8, 0];
+        let udp = [0x1e, 0x61, 0x1e, 0x61, 0, 8 + length, 0, 0];
+
+        // From 10.244.3.5 to 10.244.1.5.
+        let mut ip = [
+            0x45,
+            0,
+            0,
+            28 + length,
+            0,
+            0,
+            0,
+            0,
+            64,
+            17,
+            0,
+            0,
+            10,
+            244,
+            3,
+            5,
+            10,
+            244,
+            1,
+            5,
+        ];
+        let sum: u16 = ip
+            .chunks(2)
+            .map(|pair| u16::from_be_bytes([pair[0], pair[1]]))
+            .sum();
+        ip[10..12].copy_from_slice(&(!sum).to_be_bytes());
+
+        let packet = [&vxlan[..], &ethernet, &ip, &udp, sender.as_bytes()].concat();
+
+        net.inside(sender, || {
+            UdpSocket::bind("0.0.0.0:0")?.send_to(&packet, (node, 8472))
+        })
+        .expect("the packet is sent");
+    }
+
+    let mut first = [0; 16];
+    let length = inbox.recv(&mut first).expect("the packet of the host");
+    assert_eq!(String::from_utf8_lossy(&first[..length]), "far");
 }
 
 /// With encryption, all packets between pods travel through WireGuard, also in the same network.
@@ -216,8 +276,8 @@ fn a_server_without_a_node_reaches_pods() {
     assert_eq!(answer.source, net.address("two", true));
 
     assert_eq!(
-        net.run("two", "nft", "list ruleset"),
-        "",
+        net.run("two", "nft", "list tables"),
+        "table ip kontiki-vxlan\n",
         "no pod's packets leave this host"
     );
 }
