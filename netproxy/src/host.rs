@@ -1,13 +1,14 @@
 //! Prepares a host for the packets of pods, and repairs what other programs change later.
 //!
-//! `requirements` loads kernel modules and checks the kernel. Three modules open the host's firewall for pods and for the hosts
-//! of the cluster, which `members` watches: `firewall` for iptables, `ruleset` for nftables, and `firewalld`. `managers` keeps
-//! network managers away from the node's devices, and `bridge` repairs the bridge of the pods. `verdict` decides whether a fault
-//! makes the node NotReady. `hint` tells programs in pods which backend of iptables to use. `confinement` blocks the outside
-//! connections of a copy of a cluster.
+//! `requirements` loads kernel modules and checks the kernel. Three modules open the host's firewall for the hosts of the
+//! cluster, which `members` watches, and for pods, to their `destinations`: `firewall` for iptables, `ruleset` for nftables, and
+//! `firewalld`. `managers` keeps network managers away from the node's devices, and `bridge` repairs the bridge of the pods.
+//! `verdict` decides whether a fault makes the node NotReady. `hint` tells programs in pods which backend of iptables to use.
+//! `confinement` blocks the outside connections of a copy of a cluster.
 
 mod bridge;
 pub(crate) mod confinement;
+mod destinations;
 mod fault;
 mod files;
 mod firewall;
@@ -31,6 +32,8 @@ use crate::kernel::settings;
 use crate::model::IpRange;
 pub use bridge::PodBridge;
 pub use confinement::{CopyConfinement, confining_rules};
+use destinations::DestinationWatch;
+pub use destinations::{DestinationSources, HostDestination};
 pub use fault::HostFault;
 use firewall::{FilterPolicy, IptablesFirewall};
 use firewalld::Firewalld;
@@ -57,12 +60,13 @@ pub struct HostNetwork {
 
 /// Keeps the host prepared, and reports the result to `verdict`. Never returns.
 pub fn keep(
-    client: kube::Client,
+    sources: DestinationSources,
     mut host: HostNetwork,
     verdict: NetworkReadiness,
 ) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let mut members = None::<ClusterHostWatch>;
+        let mut published = None::<DestinationWatch>;
         let mut logged = Vec::new();
 
         loop {
@@ -73,7 +77,8 @@ pub fn keep(
                 .collect();
 
             let hosts = members.as_ref().and_then(ClusterHostWatch::addresses);
-            faults.extend(host.prepare(hosts).await);
+            let destinations = published.as_ref().and_then(DestinationWatch::destinations);
+            faults.extend(host.prepare(hosts, destinations).await);
 
             for HostFault {
                 cause, fix, is_fatal, ..
@@ -89,16 +94,19 @@ pub fn keep(
             verdict.report(&faults, Instant::now());
             logged = faults;
 
-            // Most hosts have no firewall, and need not watch the nodes once more.
+            // Most hosts have no firewall, and need not watch these objects once more.
             if host.has_firewall && members.is_none() {
                 members = Some(ClusterHostWatch::follow(controller_runtime::Client::new(
-                    client.clone(),
+                    sources.proxy.clone(),
                 )));
+
+                published = Some(DestinationWatch::follow(&sources, &host.requirements.pods));
             }
 
             tokio::select! {
                 () = tokio::time::sleep(CHECK) => {}
                 Some(()) = OptionFuture::from(members.as_mut().map(ClusterHostWatch::changed)) => {}
+                Some(()) = OptionFuture::from(published.as_mut().map(DestinationWatch::changed)) => {}
             }
         }
     })
@@ -155,8 +163,13 @@ impl HostNetwork {
     }
 
     /// Corrects whatever differs, and returns the faults. One of them does not hold up the other corrections. `hosts` are the
-    /// addresses of the cluster's hosts; while they are unknown, the firewall stays open for those of the last run.
-    pub async fn prepare(&mut self, hosts: Option<BTreeSet<IpAddr>>) -> Vec<HostFault> {
+    /// addresses of the cluster's hosts, and `destinations` what its objects publish on this one. While they are unknown, the
+    /// firewall stays open for those of the last run.
+    pub async fn prepare(
+        &mut self,
+        hosts: Option<BTreeSet<IpAddr>>,
+        destinations: Option<BTreeSet<HostDestination>>,
+    ) -> Vec<HostFault> {
         let mut faults = Vec::new();
 
         if !self.is_fit {
@@ -181,6 +194,7 @@ impl HostNetwork {
                 self.open_firewalls(&AllowedSources {
                     pods: self.requirements.pods.clone(),
                     hosts,
+                    destinations,
                 })
                 .await,
             );

@@ -66,11 +66,16 @@ impl IptablesFirewall {
         let script = match found {
             // During its reload, firewalld's table looks like any other that drops packets.
             FilterPolicy::Firewalld(_) => rules::closing(&listed),
-            _ => rules::opening(&listed, &self.pods, allowed.hosts_in(self.pods.family()).as_ref()),
+            _ => rules::opening(
+                &listed,
+                &self.pods,
+                allowed.hosts_in(self.pods.family()).as_ref(),
+                allowed.destinations.as_ref(),
+            ),
         };
 
         if let Some(script) = script {
-            let is_open = rules::opening(&listed, &self.pods, None).is_none();
+            let is_open = rules::opening(&listed, &self.pods, None, None).is_none();
 
             let refused = |error| {
                 self.fault(&error)

@@ -9,6 +9,7 @@ mod policies;
 
 use std::collections::BTreeSet;
 use std::io;
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use super::fault::HostFault;
@@ -46,9 +47,16 @@ impl Firewalld {
             return Ok(false);
         };
 
+        let has_files = POLICIES.iter().all(|(name, _)| Path::new(&path(name)).exists());
+
+        if !allowed.is_known() && has_files && has_policies(&kernel) {
+            return Ok(true);
+        }
+
         let failed = |error| fault(&error).fatal_if(!has_policies(&kernel));
         let known = || policies::hosts(&std::fs::read_to_string(path(POLICIES[0].0)).unwrap_or_default());
-        let rules = policies::rules(&allowed.pods, &allowed.hosts.clone().unwrap_or_else(known));
+        let hosts = allowed.hosts.clone().unwrap_or_else(known);
+        let rules = policies::rules(&allowed.pods, &hosts, allowed.destinations.as_ref());
 
         for ((name, egress), rules) in POLICIES.iter().zip(&rules) {
             files::write(&path(name), &policies::file(egress, rules)).map_err(failed)?;

@@ -1,4 +1,4 @@
-//! What the firewall of a host has to accept: the packets of pods, and those of the cluster's hosts for the ports of a node.
+//! Whose packets the firewall of a host has to accept: those of pods, and those of the cluster's hosts for the ports of a node.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -7,6 +7,7 @@ use controller_runtime::{Cache, Client, ObjectMetadata, ObjectView, ResourceType
 use json_tree::Value;
 use serde::Deserialize;
 
+use super::destinations::HostDestination;
 use crate::model::{IpFamily, IpRange};
 use crate::views::{CacheGroup, NODES, items, text};
 
@@ -27,9 +28,16 @@ pub(super) struct AllowedSources {
     pub(super) pods: Vec<IpRange>,
     /// `None` until a server has answered.
     pub(super) hosts: Option<BTreeSet<IpAddr>>,
+    /// What the objects of the cluster open for pods. `None` until a server has answered.
+    pub(super) destinations: Option<BTreeSet<HostDestination>>,
 }
 
 impl AllowedSources {
+    /// Until then, the rules of the last run stay.
+    pub(super) fn is_known(&self) -> bool {
+        self.hosts.is_some() && self.destinations.is_some()
+    }
+
     pub(super) fn hosts_in(&self, family: IpFamily) -> Option<BTreeSet<IpAddr>> {
         Some(
             self.hosts

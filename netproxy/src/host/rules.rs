@@ -7,18 +7,24 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
+use super::destinations::HostDestination;
 use super::members::PORTS;
 use crate::compile::nftables::MASQUERADE_MARK;
-use crate::model::IpRange;
+use crate::model::{IpFamily, IpRange};
 
 /// Each chain of the host, and ours to which it jumps.
 const CHAINS: [(&str, &str); 2] = [("INPUT", "KONTIKI-INPUT"), ("FORWARD", "KONTIKI-FORWARD")];
 /// Accepts the packets of the cluster's hosts. Only those for the ports of a node get there.
 const HOSTS: &str = "KONTIKI-HOSTS";
 
-/// The input of `iptables-restore --noflush` that lets the packets of pods and hosts pass; `None` if they do. Without `hosts`,
-/// the present ones stay.
-pub(super) fn opening(listed: &str, pods: &IpRange, hosts: Option<&BTreeSet<IpAddr>>) -> Option<String> {
+/// The input of `iptables-restore --noflush` that lets the packets of pods and hosts pass; `None` if they do. Without `hosts`
+/// or `destinations`, the present ones stay.
+pub(super) fn opening(
+    listed: &str,
+    pods: &IpRange,
+    hosts: Option<&BTreeSet<IpAddr>>,
+    destinations: Option<&BTreeSet<HostDestination>>,
+) -> Option<String> {
     let mut script = String::new();
 
     for (chain, own) in CHAINS
@@ -27,7 +33,16 @@ pub(super) fn opening(listed: &str, pods: &IpRange, hosts: Option<&BTreeSet<IpAd
     {
         let jump = format!("-j {own}");
         let present = rules(listed, chain);
-        let wanted = accepted(chain, pods);
+        let present_own = rules(listed, own);
+
+        let wanted = if chain == "FORWARD" {
+            forwarded(pods)
+        } else if destinations.is_none() && !present_own.is_empty() {
+            present_own.iter().map(ToString::to_string).collect()
+        } else {
+            received(pods, destinations)
+        };
+
         let others: Vec<&str> = present.iter().copied().filter(|rule| *rule != jump).collect();
 
         let place = others
@@ -41,7 +56,7 @@ pub(super) fn opening(listed: &str, pods: &IpRange, hosts: Option<&BTreeSet<IpAd
             script += &host_rules(listed, hosts);
         }
 
-        if jumps == 1 && present[place] == jump && rules(listed, own) == wanted {
+        if jumps == 1 && present[place] == jump && present_own == wanted {
             continue;
         }
 
@@ -113,23 +128,49 @@ fn has_chain(listed: &str, chain: &str) -> bool {
     listed.lines().any(|line| line.strip_prefix("-N ") == Some(chain))
 }
 
-/// Our rules, as iptables prints them.
-fn accepted(chain: &str, pods: &IpRange) -> Vec<String> {
-    let mut rules = vec![format!("-s {pods} -j ACCEPT")];
+/// Our rules for the chain FORWARD, as iptables prints them.
+fn forwarded(pods: &IpRange) -> Vec<String> {
+    vec![
+        format!("-s {pods} -j ACCEPT"),
+        format!("-d {pods} -j ACCEPT"),
+        // For connections from outside to backends in the network of another host.
+        format!("-m mark --mark {MASQUERADE_MARK}/{MASQUERADE_MARK} -j ACCEPT"),
+        "-m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT".to_owned(),
+    ]
+}
 
-    if chain == "FORWARD" {
-        // The last two are for connections from outside to backends in the network of another host.
-        rules.extend([
-            format!("-d {pods} -j ACCEPT"),
-            format!("-m mark --mark {MASQUERADE_MARK}/{MASQUERADE_MARK} -j ACCEPT"),
-            "-m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT".to_owned(),
-        ]);
-    } else {
-        rules.extend(
-            PORTS.map(|(protocol, port)| format!("-p {protocol} -m {protocol} --dport {port} -j {HOSTS}")),
-        );
+/// Our rules for the chain INPUT, as iptables prints them.
+fn received(pods: &IpRange, destinations: Option<&BTreeSet<HostDestination>>) -> Vec<String> {
+    let icmp = match pods.family() {
+        IpFamily::V4 => "icmp",
+        IpFamily::V6 => "ipv6-icmp",
+    };
+
+    let mut rules = vec![
+        format!("-s {pods} -m conntrack --ctstate RELATED,ESTABLISHED,DNAT -j ACCEPT"),
+        format!("-s {pods} -p {icmp} -j ACCEPT"),
+    ];
+
+    for destination in HostDestination::all(destinations, pods.family()) {
+        let mut rule = format!("-s {pods}");
+
+        if let Some(addresses) = destination.addresses {
+            rule += &format!(" -d {addresses}");
+        }
+
+        match destination.ports {
+            // A kernel without the module for the ports of SCTP would refuse all rules.
+            Some(ports) if ports.protocol == "sctp" => rule += " -p sctp",
+            Some(ports) => rule += &format!(" -p {0} -m {0} --dport {1}", ports.protocol, ports.text(':')),
+            None => {}
+        }
+
+        rules.push(rule + " -j ACCEPT");
     }
 
+    rules.extend(
+        PORTS.map(|(protocol, port)| format!("-p {protocol} -m {protocol} --dport {port} -j {HOSTS}")),
+    );
     rules
 }
 
@@ -173,13 +214,13 @@ mod tests {
         let listed: String = rules.iter().map(|rule| format!("-A INPUT {rule}\n")).collect();
         let pods = IpRange::parse("10.244.0.0/16").expect("a range");
 
-        let own: String = accepted("INPUT", &pods)
+        let own: String = received(&pods, None)
             .iter()
             .map(|rule| format!("-A KONTIKI-INPUT {rule}\n"))
             .collect();
 
         let listed = format!("-P INPUT {policy}\n{listed}{own}");
-        let script = opening(&listed, &pods, None).unwrap_or_default();
+        let script = opening(&listed, &pods, None, None).unwrap_or_default();
 
         let inserted = script
             .lines()

@@ -5,11 +5,12 @@ use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::io;
 
+use super::destinations::HostDestination;
 use super::fault::HostFault;
 use super::members::{AllowedSources, PORTS};
 use crate::compile::nftables::{MASQUERADE_MARK, syntax};
 use crate::kernel::{Nft, feed, generation_with, tool};
-use crate::model::IpRange;
+use crate::model::{IpFamily, IpRange};
 
 /// The tables of Debian and Ubuntu, and that of RHEL.
 const TABLES: [(&str, &str); 4] = [
@@ -210,6 +211,40 @@ fn chains(listed: &str) -> Vec<Chain<'_>> {
     chains
 }
 
+/// Selects the packets of pods that the host itself accepts.
+fn received_from(pods: &IpRange, allowed: &AllowedSources) -> Vec<String> {
+    let ip = syntax(pods.family()).ip;
+    let source = format!("{ip} saddr {pods}");
+
+    // The number of ICMP, because `nft` would look its name up in /etc/protocols.
+    let icmp = match pods.family() {
+        IpFamily::V4 => 1,
+        IpFamily::V6 => 58,
+    };
+
+    let mut matches = vec![
+        format!("{source} ct state established,related"),
+        format!("{source} ct status dnat"),
+        format!("{source} meta l4proto {icmp}"),
+    ];
+
+    for destination in HostDestination::all(allowed.destinations.as_ref(), pods.family()) {
+        let mut selected = source.clone();
+
+        if let Some(addresses) = destination.addresses {
+            selected += &format!(" {ip} daddr {addresses}");
+        }
+
+        if let Some(ports) = destination.ports {
+            selected += &format!(" {} dport {}", ports.protocol, ports.text('-'));
+        }
+
+        matches.push(selected);
+    }
+
+    matches
+}
+
 /// Whether a rule refuses all remaining packets.
 fn takes_the_rest(rule: &str) -> bool {
     // nft prints this condition before a reset that was written without one.
@@ -248,12 +283,16 @@ impl Chain<'_> {
             .filter(|pods| [syntax(pods.family()).ip, "inet"].contains(&family))
         {
             let ip = syntax(pods.family()).ip;
-            matches.push(format!("{ip} saddr {pods}"));
-            let hosts = allowed.hosts_in(pods.family()).unwrap_or_default();
 
             if self.hook == "forward" {
-                matches.push(format!("{ip} daddr {pods}"));
-            } else if !hosts.is_empty() {
+                matches.extend([format!("{ip} saddr {pods}"), format!("{ip} daddr {pods}")]);
+                continue;
+            }
+
+            matches.extend(received_from(pods, allowed));
+            let hosts = allowed.hosts_in(pods.family()).unwrap_or_default();
+
+            if !hosts.is_empty() {
                 let hosts = hosts
                     .iter()
                     .map(ToString::to_string)
@@ -301,8 +340,9 @@ impl Chain<'_> {
         let all = last.clone().count();
         let right = last.filter(|(rule, _)| rule.ends_with(&comment)).count();
 
-        // While the hosts are unknown, the rules for those of the last run stay.
-        if right == wanted.len() || (allowed.hosts.is_none() && all > wanted.len()) {
+        let keeps_last_run = !allowed.is_known() && all > 0;
+
+        if right == wanted.len() || keeps_last_run {
             return String::new();
         }
 

@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
 use std::time::Duration;
 
 use json_tree::json;
-use netproxy::host::{HostNetwork, NetworkRequirements, PodBridge};
+use netproxy::host::{HostDestination, HostNetwork, NetworkRequirements, PodBridge};
 use netproxy::model::IpRange;
 
 use crate::net::{self, Net, POD_CIDRS, Underlay, local_runtime};
@@ -27,11 +27,16 @@ fn host(bridge: Option<PodBridge>) -> HostNetwork {
     )
 }
 
-/// Prepares the host `one` for a cluster with these other hosts.
+/// Prepares the host `one` for a cluster with these other hosts, in which an object publishes its port 9100.
 fn prepare(net: &Net, host: &mut HostNetwork, others: Option<&[&str]>) {
     let addresses = |name: &&str| [true, false].map(|is_v4| net.address(name, is_v4));
     let hosts: Option<BTreeSet<IpAddr>> = others.map(|names| names.iter().flat_map(addresses).collect());
-    let faults = net.inside("one", || local_runtime().block_on(host.prepare(hosts)));
+    let published = others.map(|_| {
+        addresses(&"one")
+            .map(|address| HostDestination::tcp(address, 9100))
+            .into()
+    });
+    let faults = net.inside("one", || local_runtime().block_on(host.prepare(hosts, published)));
 
     // This kernel may lack br_netfilter.
     assert!(
@@ -214,7 +219,7 @@ fn the_ports_of_a_node_are_open_for_the_hosts_of_the_cluster_only() {
     let _routes = start(&net);
 
     let _listeners = net.inside("one", || {
-        [10_250, 22].map(|port| TcpListener::bind(("::", port)).expect("a free port"))
+        [10_250, 22, 9100, 30_080].map(|port| TcpListener::bind(("::", port)).expect("a free port"))
     });
 
     let connects = |from: &str, port| {
@@ -241,8 +246,17 @@ fn the_ports_of_a_node_are_open_for_the_hosts_of_the_cluster_only() {
         prepare(&net, &mut host(None), Some(&["two", "far"]));
 
         assert!(
-            connects("pod-one", 22) && connects("two", 10_250) && !connects("two", 22),
+            connects("two", 10_250) && !connects("two", 22) && !connects("two", 9100),
             "{program}"
+        );
+
+        for (port, is_open) in [(22, false), (9100, true), (10_250, true), (30_080, true)] {
+            assert_eq!(connects("pod-one", port), is_open, "{program}: a pod at {port}");
+        }
+
+        assert!(
+            net.ask("one", net.address("pod-one", true)).is_some(),
+            "{program}: the answer to a probe"
         );
 
         for (pod, is_v4) in [("pod-two", false), ("pod-far", true)] {

@@ -9,7 +9,7 @@ use kontiki_cluster::config::cluster::ClusterSettings;
 use kontiki_cluster::config::features::OptionalComponent;
 use kontiki_cluster::node_report;
 use netproxy::ProxyMode;
-use netproxy::host::{HostNetwork, NetworkReadiness, NetworkRequirements, PodBridge};
+use netproxy::host::{DestinationSources, HostNetwork, NetworkReadiness, NetworkRequirements, PodBridge};
 use netproxy::model::IpRange;
 use tasks::TaskSet;
 use tokio_util::sync::CancellationToken;
@@ -66,7 +66,6 @@ pub(super) fn spawn(
     };
 
     let verdict = NetworkReadiness::new(options.state_dir());
-    let client = clients.proxy.clone();
     let asked = verdict.clone();
     let kept = verdict.clone();
 
@@ -74,9 +73,21 @@ pub(super) fn spawn(
         asked.complaint(is_ready)
     })));
 
+    let service_ranges = cluster.service_cidr.texts();
+
+    let sources = DestinationSources {
+        proxy: clients.proxy.clone(),
+        agent: clients.agent.clone(),
+        node: node.name.clone(),
+        services: service_ranges
+            .iter()
+            .filter_map(|range| IpRange::parse(range))
+            .collect(),
+    };
+
     let keep = move || {
         netproxy::host::keep(
-            client.clone(),
+            sources.clone(),
             HostNetwork::new(requirements.clone(), bridge.clone()),
             kept.clone(),
         )

@@ -224,7 +224,18 @@ works() {
     # The server calls the other node, and a pod on it.
     shows near ask far near
     shows far kubectl get --request-timeout 2s --raw /api/v1/namespaces/default/pods/far:80/proxy/
+    [ ! -e "$shared/closed" ] || publish
     hook holds
+}
+# A pod reaches a port that the firewall of its host closes only if an object publishes it there.
+publish() {
+    local health=http://$ADDRESS:10256/healthz
+    if [ ! -e /run/reloaded ]; then
+        ! ask client "$health" || exit 1
+        kubectl create -f - <<<"{\"apiVersion\": \"discovery.k8s.io/v1\", \"kind\": \"EndpointSlice\", \"metadata\": {\"name\": \"health\"},
+            \"addressType\": \"IPv4\", \"endpoints\": [{\"addresses\": [\"$ADDRESS\"]}], \"ports\": [{\"port\": 10256}]}"
+    fi
+    shows '*lastUpdated*' ask client "$health"
 }
 
 reload() {

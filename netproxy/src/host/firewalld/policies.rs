@@ -1,8 +1,10 @@
 //! Computes the policies for firewalld, and reads what `firewall-cmd` prints. Pure.
 
 use std::collections::BTreeSet;
+use std::fmt::Display;
 use std::net::IpAddr;
 
+use super::super::destinations::HostDestination;
 use super::super::members::PORTS;
 use crate::model::{IpFamily, IpRange};
 
@@ -12,57 +14,67 @@ pub(super) const POLICIES: [(&str, &str); 2] = [("kontiki-input", "HOST"), ("kon
 /// A rich rule that accepts packets.
 pub(super) struct RichRule {
     family: IpFamily,
-    /// `source` or `destination`.
-    end: &'static str,
-    address: String,
-    port: Option<(&'static str, u16)>,
+    /// The elements that select packets, in the order in which firewalld prints them.
+    matches: Vec<String>,
 }
 
-/// The rules of each of [`POLICIES`].
-pub(super) fn rules(pods: &[IpRange], hosts: &BTreeSet<IpAddr>) -> [Vec<RichRule>; 2] {
-    let of_pods = |end| {
-        pods.iter().map(move |range| RichRule {
-            family: range.family(),
-            end,
-            address: range.to_string(),
-            port: None,
-        })
-    };
+/// The rules of each of [`POLICIES`]. firewalld itself accepts answers, and connections that a Service has redirected.
+pub(super) fn rules(
+    pods: &[IpRange],
+    hosts: &BTreeSet<IpAddr>,
+    destinations: Option<&BTreeSet<HostDestination>>,
+) -> [Vec<RichRule>; 2] {
+    let mut input = Vec::new();
+    let mut forward = Vec::new();
 
-    let of_hosts = hosts.iter().flat_map(|host| {
-        PORTS.map(|port| RichRule {
+    for range in pods {
+        let family = range.family();
+
+        for destination in HostDestination::all(destinations, family) {
+            let mut matches = vec![address("source", range)];
+            matches.extend(destination.addresses.map(|to| address("destination", to)));
+            matches.extend(
+                destination
+                    .ports
+                    .map(|ports| port(ports.protocol, ports.text('-'))),
+            );
+            input.push(RichRule { family, matches });
+        }
+
+        forward.extend(["source", "destination"].map(|end| RichRule {
+            family,
+            matches: vec![address(end, range)],
+        }));
+    }
+
+    for host in hosts {
+        input.extend(PORTS.map(|(protocol, number)| RichRule {
             family: IpFamily::of(*host),
-            end: "source",
-            address: host.to_string(),
-            port: Some(port),
-        })
-    });
+            matches: vec![address("source", host), port(protocol, number)],
+        }));
+    }
 
-    [
-        of_pods("source").chain(of_hosts).collect(),
-        of_pods("source").chain(of_pods("destination")).collect(),
-    ]
+    [input, forward]
+}
+
+fn address(end: &str, address: impl Display) -> String {
+    format!("{end} address=\"{address}\"")
+}
+
+fn port(protocol: &str, ports: impl Display) -> String {
+    format!("port port=\"{ports}\" protocol=\"{protocol}\"")
 }
 
 impl RichRule {
     fn parts(&self) -> (&'static str, Vec<String>) {
-        let mut parts = vec![format!("{} address=\"{}\"", self.end, self.address)];
+        let family = match self.family {
+            IpFamily::V4 => "ipv4",
+            IpFamily::V6 => "ipv6",
+        };
 
-        parts.extend(
-            self.port
-                .map(|(protocol, port)| format!("port port=\"{port}\" protocol=\"{protocol}\"")),
-        );
-
+        let mut parts = self.matches.clone();
         parts.push("accept".to_owned());
-
-        (
-            if self.family == IpFamily::V4 {
-                "ipv4"
-            } else {
-                "ipv6"
-            },
-            parts,
-        )
+        (family, parts)
     }
 
     /// As `firewall-cmd` prints it.
@@ -141,10 +153,20 @@ mod tests {
             .map(|host| host.parse().expect("an address"))
             .into();
 
-        let [input, forward] = rules(&pods, &wanted);
+        let published = [HostDestination::tcp(
+            "10.0.0.7".parse().expect("an address"),
+            9100,
+        )]
+        .into();
+        let [input, forward] = rules(&pods, &wanted, Some(&published));
         assert_eq!(hosts(&file("HOST", &input)), wanted);
         let rule = r#"rule family="ipv4" source address="10.0.0.1" port port="10250" protocol="tcp" accept"#;
-        assert_eq!(input[2].text(), rule);
+        assert!(input.iter().any(|found| found.text() == rule));
+
+        assert_eq!(
+            input[5].text(),
+            r#"rule family="ipv4" source address="10.244.0.0/16" destination address="10.0.0.7/32" port port="9100" protocol="tcp" accept"#
+        );
 
         assert_eq!(
             forward[3].text(),
