@@ -515,6 +515,11 @@ CLIENTS = Stage(
     ),
     long=(
         Part(
+            'older-kubectls',
+            shows='every story with every older kubectl',
+            steps=[node_tests('stories::stories_with_older stories::stories_on_a_node', KONTIKI_FULL='1')],
+        ),
+        Part(
             'next-clients',
             shows='kubectl and client-go of the next release, with the preview',
             takes=patterns('tests::nodes stories::next_', 'tests::server clients::next_'),

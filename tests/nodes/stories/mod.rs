@@ -1,6 +1,8 @@
 //! Plays every story with every supported kubectl (on a node with the oldest and the newest version), and checks that
 //! docs/internals/testing.md lists every story. No write of a component may be refused meanwhile.
 //!
+//! Without `KONTIKI_FULL`, the older versions share the stories, and the newest plays all of them.
+//!
 //! `STORY=get` plays one story, `KUBECTL=1.27` uses one version, and `UPDATE=1` rewrites the transcripts.
 
 use std::path::{Path, PathBuf};
@@ -11,6 +13,9 @@ use tests::cluster::{DevServer, KUBECTLS, KUBECTLS_ON_A_NODE, kubectl};
 use tests::local::{LocalCluster, free_port};
 use tests::transcript::{Shell, Story};
 use tests::upstream::{self, UpstreamControlPlane};
+
+/// The stories on a node in which kubectl's versions speak different protocols.
+const STREAMING: [&str; 6] = ["cp", "debug", "exec", "logs", "port-forward", "run"];
 
 fn folder() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("nodes/stories")
@@ -50,6 +55,30 @@ fn plan(given: &[&'static str]) -> (bool, Vec<&'static str>) {
     // The newest first, because its output is the expected one.
     versions.reverse();
     (std::env::var_os("UPDATE").is_some(), versions)
+}
+
+/// The stories of one version. The start of kubectl is most of their cost, so only the long form plays all combinations.
+fn stories_of(version: &str, on: &str) -> Vec<(PathBuf, Story)> {
+    let mut all = stories(on);
+    let older = &KUBECTLS[..KUBECTLS.len() - 1];
+    let is_whole = ["KONTIKI_FULL", "KUBECTL", "STORY", "UPDATE"]
+        .iter()
+        .any(|name| std::env::var_os(name).is_some());
+
+    let Some(turn) = older.iter().position(|other| *other == version) else {
+        return all;
+    };
+
+    if is_whole {
+        return all;
+    }
+
+    if on == "node" {
+        all.retain(|(_, story)| STREAMING.contains(&story.name.as_str()));
+        return all;
+    }
+
+    all.into_iter().skip(turn).step_by(older.len()).collect()
 }
 
 /// Plays the stories with one kubectl. Each story begins with a cluster in its initial state and removes its objects.
@@ -145,7 +174,8 @@ fn play_without_a_node(versions: &[&'static str]) {
         let logs = tempfile::tempdir().expect("a folder");
         let log = logs.path().join("audit.log");
         let dev = DevServer::start(&["--audit-log-path", &log.display().to_string()]).expect("kontiki dev");
-        let mut found = play(version, &dev.kubeconfig, stories("dev"), &[], update).expect("stories play");
+        let mut found =
+            play(version, &dev.kubeconfig, stories_of(version, "dev"), &[], update).expect("stories play");
 
         // The log is complete once the server has ended.
         drop(dev);
@@ -270,7 +300,7 @@ fn play_on_a_node(purpose: &str, versions: &[&'static str], is_wanted: fn(&Story
             ("EXAMPLES", examples.display().to_string()),
         ];
 
-        let wanted = stories("node")
+        let wanted = stories_of(version, "node")
             .into_iter()
             .filter(|(_, story)| is_wanted(story))
             .collect();
