@@ -1,15 +1,16 @@
-//! Bounds the memory of the request bodies in flight. A request gets this memory only after it is authorized.
+//! Bounds the memory of the requests in flight to half of the server's: a quarter for what they hold, and a quarter for the trees
+//! that they build.
 //!
-//! The bytes of a body count in a [`ledger`] from the start. That step never waits, because an unread body would block the
-//! other requests of its HTTP/2 connection. The request then waits in a [`WeightedQueue`] until there is room for the trees that it
-//! builds, by its [`weight`]. A request holds one place in a queue at most, and a transaction holds none while its items
-//! wait, so no request waits for itself. Small requests and the components of this process pass both steps at once.
-//! A large response counts as [`unsent`] until the client has read it, and a stream gets its pieces through a [`ResponseSender`].
-//! Each request of a client also counts as [`open`] from its authentication to its end. [`processors`] keeps costly steps from
-//! the threads that serve other requests, and [`abandoned`] stops them when their client has gone.
+//! All that a request of a client holds counts in one [`budget`]: its state while it is [`open`], its body, and its response while
+//! that is [`unsent`]. A body is refused at once if it does not fit, because an unread one would block the other requests of its
+//! HTTP/2 connection. The request then waits in a [`WeightedQueue`] until there is room for its trees, by its [`weight`]. That room
+//! is apart from the budget, so that waiting requests cannot take it. A request holds one place in a queue at most, and a
+//! transaction holds none while its items wait, so no request waits for itself. Small requests and the components of this process
+//! pass both steps at once. A stream gets its pieces through a [`ResponseSender`]. [`processors`] keeps costly steps from the
+//! threads that serve other requests, and [`abandoned`] stops them when their client has gone.
 
 mod abandoned;
-mod ledger;
+mod budget;
 mod open;
 mod processors;
 mod response_sender;
@@ -32,10 +33,10 @@ use crate::polling::before;
 use crate::resources::status::{ApiError, ApiResult};
 use access::UserInfo;
 use axum::body::Body;
+use budget::{BudgetShare, RequestBudget};
 use bytes::Bytes;
 use futures::StreamExt as _;
 use http_body::Body as _;
-use ledger::{BodyLedger, BodyReservation};
 use listener::TrackedConnection;
 use open::OpenRequests;
 use std::sync::Arc;
@@ -45,11 +46,8 @@ use unsent::UnsentResponses;
 
 /// Size limit of a body, as in upstream.
 pub(crate) const BYTES_MAX: usize = 3 << 20;
-/// All bodies together, and all unread responses, get this part of the server's memory, within these bounds. Half of the lower
-/// bound has room for the largest transaction.
-const MEMORY_DIVISOR: usize = 16;
-const RECEIVED_BYTES: [usize; 2] = [68 << 20, 128 << 20];
-const UNSENT_BYTES: [usize; 2] = [32 << 20, 128 << 20];
+/// The part of the server's memory for the budget. The trees get as much.
+const MEMORY_DIVISOR: usize = 4;
 /// A body of this size is not counted. The seats of the priority levels bound their number.
 const SMALL_BYTES: usize = 16 << 10;
 /// Time that a client has for a body, and the number of bytes for which it gets another second. A request holds its seats
@@ -63,7 +61,9 @@ const DRAIN_MAX: Duration = Duration::from_secs(1);
 const FREE_WEIGHT: usize = 128 << 10;
 /// A request above this weight has its own queue, so that ordinary objects never wait for it, and runs on its own thread.
 const LIGHT_WEIGHT: usize = 2 << 20;
-/// Weight of the running requests of each queue. A write holds about four trees, so they take four times as much memory.
+/// The trees that a write holds at a time.
+const TREES: usize = 4;
+/// Weight of the running requests of each queue on a large server. More would only compete for its processors.
 const QUEUE_WEIGHT_MAX: usize = 48 << 20;
 /// Longest time in a queue, which is also that for seats.
 const WAIT_MAX: Duration = Duration::from_secs(15);
@@ -72,7 +72,7 @@ pub(crate) const PASS_BYTES_MAX: usize = 128 << 10;
 
 /// The bodies of one server.
 pub(crate) struct BodyLimiter {
-    received: Arc<BodyLedger>,
+    budget: Arc<RequestBudget>,
     light: Arc<WeightedQueue>,
     heavy: Arc<WeightedQueue>,
     unsent: Arc<UnsentResponses>,
@@ -85,7 +85,7 @@ pub(crate) struct BodyLimiter {
 pub(crate) struct MemoryShare {
     /// `None` for a component of this process: it has a fixed number of workers, and a request may be waiting for it.
     tenant: Option<Arc<UserInfo>>,
-    reservation: Option<BodyReservation>,
+    reservation: Option<BudgetShare>,
     turn: Option<QueuePermit>,
     is_heavy: bool,
     /// The id of the kind, if the cost of the request's steps is measured.
@@ -109,31 +109,22 @@ impl MemoryShare {
     pub(crate) fn measure(&mut self, kind: u32) {
         self.measured = Some(kind);
     }
-
-    /// Runs work that ends early if the bytes of this request have to make room for those of another party.
-    async fn unless_revoked<T>(&self, work: impl Future<Output = ApiResult<T>>) -> ApiResult<T> {
-        let Some(reservation) = &self.reservation else {
-            return work.await;
-        };
-
-        match Box::pin(reservation.revoked().run_until_cancelled(work)).await {
-            Some(outcome) => outcome,
-            None => Err(out_of_memory()),
-        }
-    }
 }
 
 impl BodyLimiter {
     /// For a server that may use this much memory.
     pub(crate) fn new(memory_bytes: usize) -> Self {
-        let part = |[least, most]: [usize; 2]| (memory_bytes / MEMORY_DIVISOR).clamp(least, most);
+        let part = memory_bytes / MEMORY_DIVISOR;
+        let budget = RequestBudget::new(part);
+        let light_weight = part / TREES / 4;
+        let heavy_weight = part / TREES - light_weight;
 
         Self {
-            received: BodyLedger::new(part(RECEIVED_BYTES)),
-            light: WeightedQueue::new(QUEUE_WEIGHT_MAX),
-            heavy: WeightedQueue::new(QUEUE_WEIGHT_MAX),
-            unsent: UnsentResponses::new(part(UNSENT_BYTES)),
-            open: OpenRequests::new(memory_bytes),
+            light: WeightedQueue::new(light_weight.min(QUEUE_WEIGHT_MAX)),
+            heavy: WeightedQueue::new(heavy_weight.min(QUEUE_WEIGHT_MAX)),
+            unsent: UnsentResponses::new(budget.clone()),
+            open: OpenRequests(budget.clone()),
+            budget,
             processors: CpuLimiter::default(),
         }
     }
@@ -159,7 +150,7 @@ impl BodyLimiter {
             let earned_seconds = bytes.len() as u64 / BYTES_PER_SECOND_MIN;
             let deadline = began + RECEIVE_MAX + Duration::from_secs(earned_seconds);
 
-            let Some(piece) = share.unless_revoked(next_piece(body, deadline)).await? else {
+            let Some(piece) = next_piece(body, deadline).await? else {
                 return Ok(bytes.into());
             };
 
@@ -206,7 +197,7 @@ impl BodyLimiter {
 
         let reservation = share
             .reservation
-            .get_or_insert_with(|| self.received.open(party(tenant)));
+            .get_or_insert_with(|| self.budget.share(party(tenant).into()));
 
         if !reservation.raise(bytes) {
             return Err(out_of_memory());
@@ -215,7 +206,7 @@ impl BodyLimiter {
         Ok(())
     }
 
-    /// Waits until there is room for trees of this weight. From then on, the request keeps its memory.
+    /// Waits until there is room for trees of this weight.
     pub(crate) async fn admit(&self, share: &mut MemoryShare, weight: usize) -> ApiResult<()> {
         share.is_heavy = weight > LIGHT_WEIGHT;
 
@@ -224,24 +215,13 @@ impl BodyLimiter {
         {
             let queue = if share.is_heavy { &self.heavy } else { &self.light };
 
-            let waiting = async {
-                timeout(WAIT_MAX, queue.enter(party(tenant), weight))
-                    .await
-                    .map_err(|_| out_of_memory())
-            };
-
-            share.turn = Some(share.unless_revoked(waiting).await?);
+            let waiting = timeout(WAIT_MAX, queue.enter(party(tenant), weight));
+            share.turn = Some(Box::pin(waiting).await.map_err(|_| out_of_memory())?);
         }
 
         // The response to a write cannot be refused afterwards, and is about as large as the request.
         if share.turn.is_some() || share.reservation.is_some() {
             self.check_unsent(share)?;
-        }
-
-        if let Some(reservation) = &share.reservation
-            && !reservation.keep()
-        {
-            return Err(out_of_memory());
         }
 
         Ok(())

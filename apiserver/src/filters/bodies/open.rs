@@ -1,17 +1,14 @@
-//! The memory of open requests and streams, by party. The limits are parts of the server's memory and not numbers, because the
-//! accounts of one namespace can have tens of thousands of watches in a large cluster.
+//! What open requests and streams count in the budget. Their limit is not a number, because the accounts of one namespace can
+//! have tens of thousands of watches in a large cluster.
 
+use super::budget::{BudgetShare, RequestBudget};
 use super::{SMALL_BYTES, retry_later};
-use crate::filters::parties::{PartyShares, ShareGuard};
 use crate::resources::status::ApiResult;
 use listener::TrackedConnection;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-/// The parts of the server's memory for open requests, and for what they keep besides.
-const OPEN_DIVISOR: usize = 4;
-const KEPT_DIVISOR: usize = 8;
 /// The state of a request or a watch, with the bytes that its [outlet](super::outlet) may hold without room.
 const REQUEST_BYTES: usize = 24 << 10;
 /// The buffers of a connection to a node or a pod that is copied as it is, and of one whose response passes through hyper twice.
@@ -20,10 +17,7 @@ const FORWARDED_BYTES: usize = 1 << 20;
 /// Number of forms in which a request holds its head: as it arrived, decoded, and as selectors or a user.
 const HEAD_COPIES: usize = 4;
 
-pub(crate) struct OpenRequests {
-    open: Arc<PartyShares>,
-    kept: Arc<PartyShares>,
-}
+pub(crate) struct OpenRequests(pub(super) Arc<RequestBudget>);
 
 /// What determines the memory of an open request.
 pub(crate) struct RequestShape {
@@ -39,18 +33,12 @@ pub(crate) struct RequestShape {
 pub(crate) struct RequestMemory {
     pub(crate) party: Arc<str>,
     pub(super) connection: TrackedConnection,
-    _open: ShareGuard,
-    kept: Mutex<ShareGuard>,
+    /// What it counts without the objects that it keeps.
+    own_bytes: usize,
+    share: Mutex<BudgetShare>,
 }
 
 impl OpenRequests {
-    pub(super) fn new(memory_bytes: usize) -> Self {
-        Self {
-            open: PartyShares::new(memory_bytes / OPEN_DIVISOR),
-            kept: PartyShares::new(memory_bytes / KEPT_DIVISOR),
-        }
-    }
-
     /// Fails if the party has too many.
     pub(crate) fn add(
         &self,
@@ -65,22 +53,20 @@ impl OpenRequests {
         };
 
         let party = Arc::<str>::from(party);
-        let bytes = REQUEST_BYTES + HEAD_COPIES * shape.head_bytes + buffers;
+        let own_bytes = REQUEST_BYTES + HEAD_COPIES * shape.head_bytes + buffers;
+        let mut share = self.0.share(party.clone());
 
-        let shares = self
-            .open
-            .take(party.clone(), bytes)
-            .zip(self.kept.take(party.clone(), 0));
-
-        let (open, kept) = shares.ok_or_else(|| {
-            retry_later("this user has too many open requests and streams for the memory of this server; close some, or retry later")
-        })?;
+        if !share.resize(own_bytes) {
+            return Err(retry_later(
+                "this user has too many open requests and streams for the memory of this server; close some, or retry later",
+            ));
+        }
 
         Ok(Arc::new(RequestMemory {
             party,
             connection,
-            _open: open,
-            kept: Mutex::new(kept),
+            own_bytes,
+            share: Mutex::new(share),
         }))
     }
 }
@@ -88,9 +74,9 @@ impl OpenRequests {
 impl RequestMemory {
     /// Sets the size of what only this request keeps in memory, such as versions that the store no longer has.
     pub(crate) fn keep(&self, bytes: usize) -> ApiResult<()> {
-        let mut kept = self.kept.lock();
+        let kept = if bytes > SMALL_BYTES { bytes } else { 0 };
 
-        if kept.resize(if bytes > SMALL_BYTES { bytes } else { 0 }) {
+        if self.share.lock().resize(self.own_bytes + kept) {
             return Ok(());
         }
 

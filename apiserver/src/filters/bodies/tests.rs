@@ -38,9 +38,9 @@ async fn a_body_has_limits_of_size_and_speed() {
     check(paced(1, 100), Err(504), 10).await;
 }
 
-#[tokio::test]
-async fn parties_that_fill_the_memory_make_room_for_another() {
-    let bodies = BodyLimiter::new(4 << 30);
+#[test]
+fn parties_that_fill_the_memory_leave_room_for_another() {
+    let bodies = BodyLimiter::new(512 * MIB);
 
     let take = |name: &str, bytes| {
         let mut share = share(name);
@@ -48,33 +48,14 @@ async fn parties_that_fill_the_memory_make_room_for_another() {
     };
 
     let accounts = (0..).map_while(|number| take(&format!("system:serviceaccount:shop:a{number}"), MIB));
-    let mut shop: Vec<_> = accounts.collect();
+    let shop: Vec<_> = accounts.collect();
     let bob: Vec<_> = (0..).map_while(|_| take("bob", MIB)).collect();
-    assert_eq!((shop.len(), bob.len()), (64, 64));
+    assert_eq!((shop.len(), bob.len()), (64, 32));
     assert!(take("bob", SMALL_BYTES).is_some());
     assert!(bodies.count(&mut MemoryShare::of(None), 16 * MIB).is_ok());
+    assert!(take("ann", BYTES_MAX).is_some());
 
-    for share in &mut shop {
-        bodies.admit(share, 0).await.expect("it keeps its bytes");
-    }
-
-    let _ann = take("ann", 3 * MIB).expect("bob makes room");
-
-    let is_revoked = |share: &&MemoryShare| {
-        share
-            .unless_revoked(async { Ok(()) })
-            .now_or_never()
-            .unwrap()
-            .is_err()
-    };
-
-    assert_eq!(
-        [&shop, &bob].map(|shares| shares.iter().filter(is_revoked).count()),
-        [0, 3]
-    );
-
-    assert!(take("bob", MIB).is_none());
-    drop(bob);
+    drop(shop);
     assert!(take("bob", 60 * MIB).is_some());
 }
 

@@ -1,6 +1,7 @@
 //! The large responses that clients have not read yet, by party. A party that does not read its responses gets no further
 //! large ones, and its streams wait.
 
+use super::budget::{BudgetShare, RequestBudget};
 use axum::body::Body;
 use bytes::Bytes;
 use http_body::{Frame, SizeHint};
@@ -15,7 +16,9 @@ use tokio::time::Instant;
 
 use parking_lot::{Mutex, MutexGuard};
 
-/// Unread bytes from which on a party has no room while all parties have the total. Otherwise it may have half of that.
+/// Unread bytes from which on a party waits. More would not make its clients faster.
+const PARTY_BYTES_MAX: usize = 32 << 20;
+/// The same if it has no room in the budget. Its streams must go on, because only that releases what they keep.
 const CROWDED_PARTY_BYTES_MAX: usize = 1 << 20;
 /// What the buffers hold of a response of unknown length that another server sends.
 const STREAMED_BYTES: usize = 512 << 10;
@@ -25,19 +28,20 @@ const AGE_MAX: Duration = Duration::from_secs(60);
 /// Interval at which a waiting stream looks for hung clients, and for room that other parties have made.
 const LOOK_PAUSE: Duration = Duration::from_secs(1);
 
-pub(super) struct UnsentResponses(Mutex<UnsentState>);
+pub(super) struct UnsentResponses {
+    budget: Arc<RequestBudget>,
+    state: Mutex<UnsentState>,
+}
 
 #[derive(Default)]
 struct UnsentState {
     parties: HashMap<Arc<str>, PartyResponses, foldhash::fast::RandomState>,
-    total: usize,
-    total_max: usize,
     counted: u64,
 }
 
-#[derive(Default)]
 struct PartyResponses {
     bytes: usize,
+    share: BudgetShare,
     /// The oldest response comes first.
     responses: BTreeMap<u64, (Instant, TrackedConnection)>,
     /// Wakes one of the streams that wait for room.
@@ -62,11 +66,11 @@ pub(super) fn bytes_of(body: &Body) -> usize {
 }
 
 impl UnsentResponses {
-    pub(super) fn new(total_max: usize) -> Arc<Self> {
-        Arc::new(Self(Mutex::new(UnsentState {
-            total_max,
-            ..UnsentState::default()
-        })))
+    pub(super) fn new(budget: Arc<RequestBudget>) -> Arc<Self> {
+        Arc::new(Self {
+            budget,
+            state: Mutex::default(),
+        })
     }
 
     pub(super) fn has_room(&self, party: &str) -> bool {
@@ -108,20 +112,14 @@ impl UnsentResponses {
     }
 
     fn state(&self) -> MutexGuard<'_, UnsentState> {
-        self.0.lock()
+        self.state.lock()
     }
 }
 
 impl UnsentState {
     /// Fails with the signal for room if the party has none.
     fn check_room(&self, party: &str) -> Result<(), Arc<Notify>> {
-        let bytes_max = if self.total < self.total_max {
-            self.total_max / 2
-        } else {
-            CROWDED_PARTY_BYTES_MAX
-        };
-
-        let Some(party) = self.parties.get(party).filter(|party| party.bytes >= bytes_max) else {
+        let Some(party) = self.parties.get(party).filter(|party| party.is_full()) else {
             return Ok(());
         };
 
@@ -143,10 +141,19 @@ impl UnsentState {
         connection: TrackedConnection,
         bytes: usize,
     ) -> UnsentGuard {
-        self.total += bytes;
         self.counted += 1;
-        let own = self.parties.entry(party.clone()).or_default();
-        own.bytes += bytes;
+
+        let own = self
+            .parties
+            .entry(party.clone())
+            .or_insert_with(|| PartyResponses {
+                bytes: 0,
+                share: unsent.budget.share(party.clone()),
+                responses: BTreeMap::new(),
+                released: Arc::default(),
+            });
+
+        own.set(own.bytes + bytes);
         own.responses.insert(self.counted, (Instant::now(), connection));
 
         UnsentGuard {
@@ -158,17 +165,27 @@ impl UnsentState {
     }
 }
 
+impl PartyResponses {
+    fn is_full(&self) -> bool {
+        self.bytes >= PARTY_BYTES_MAX || (self.bytes >= CROWDED_PARTY_BYTES_MAX && !self.share.has_room())
+    }
+
+    fn set(&mut self, bytes: usize) {
+        self.bytes = bytes;
+        self.share.set(bytes);
+    }
+}
+
 impl UnsentGuard {
     pub(super) fn resize(&mut self, bytes: usize) {
         let mut state = self.unsent.state();
-        state.total = state.total - self.bytes + bytes;
 
         let own = state
             .parties
             .get_mut(&self.party)
             .expect("a party exists as long as its responses");
 
-        own.bytes = own.bytes - self.bytes + bytes;
+        own.set(own.bytes - self.bytes + bytes);
         self.bytes = bytes;
     }
 }
@@ -176,14 +193,13 @@ impl UnsentGuard {
 impl Drop for UnsentGuard {
     fn drop(&mut self) {
         let mut state = self.unsent.state();
-        state.total -= self.bytes;
 
         let own = state
             .parties
             .get_mut(&self.party)
             .expect("a party exists as long as its responses");
 
-        own.bytes -= self.bytes;
+        own.set(own.bytes - self.bytes);
         own.responses.remove(&self.number);
         own.released.notify_one();
 
