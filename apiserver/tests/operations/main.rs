@@ -21,6 +21,7 @@ mod pod_certificates;
 mod preconditions;
 mod preview;
 mod readers;
+mod reverts;
 mod sessions;
 mod settings;
 mod tenants;

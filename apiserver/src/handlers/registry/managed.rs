@@ -22,11 +22,7 @@ pub(crate) fn on_create(
     options: &WriteOptions,
     wanted: &mut Tree,
 ) {
-    if !context
-        .staging
-        .as_ref()
-        .is_some_and(|staging| staging.keeps_managers)
-    {
+    if !keeps_managers(context) {
         record(context, kind, Subresource::None, options, wanted, None);
     }
 }
@@ -83,6 +79,13 @@ pub(super) fn on_request(
     fields::update_managers(expected.schema, None, wanted, &write);
 }
 
+fn keeps_managers(context: &RequestContext) -> bool {
+    context
+        .staging
+        .as_ref()
+        .is_some_and(|staging| staging.keeps_managers)
+}
+
 fn manager<'a>(context: &'a RequestContext, options: &'a WriteOptions) -> Cow<'a, str> {
     if options.field_manager.is_empty() {
         context.user_agent_manager()
@@ -104,6 +107,11 @@ fn record(
 
     if sub == Subresource::None {
         context.catalog.gates.set_defaults(&kind.resource, wanted, old);
+    }
+
+    // A revert has decided on the managers.
+    if keeps_managers(context) {
+        return;
     }
 
     let others: Vec<(&ServedKind, Tree, Tree)> = old.map_or_else(Vec::new, |old| {

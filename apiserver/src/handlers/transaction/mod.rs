@@ -5,6 +5,7 @@
 mod claims;
 mod item;
 mod large;
+mod managers;
 mod revert;
 mod rules;
 mod sources;

@@ -1,13 +1,16 @@
 //! Gives an object the content, labels and annotations that it had at an earlier moment. The write is an ordinary update by the
-//! user. The object keeps its identity, its status, and what the cluster has assigned to it.
+//! user. The object keeps its identity, its status, and what the cluster has assigned to it. The changed fields return to their
+//! earlier [managers](super::managers).
 
 use super::commit;
 use super::item::{GeneratedItem, TransactionItem};
+use super::managers::{self, RevertedVersions};
 use super::rules::RestorationScope;
 use super::sources;
 use crate::handlers::history::reach::ReadableRevisions;
 use crate::handlers::history::{self, HistoryPoint};
 use crate::resources::catalog::ServedKind;
+use crate::resources::clock;
 use crate::resources::status::{ApiError, ApiResult};
 use crate::state::context::RequestContext;
 use access::rbac::RequestAttributes;
@@ -150,11 +153,18 @@ fn find(context: &RequestContext, reader: &mut HistoryReader) -> ApiResult<Rever
     let mut plan = selection.plan(context, reader.now())?;
 
     let mut object = match plan.decisions.remove(&key) {
-        Some(ObjectDecision::Write(object)) => object.unwrap_or(earlier),
+        Some(ObjectDecision::Write(object)) => object.unwrap_or_else(|| earlier.clone()),
         _ => present.clone(),
     };
 
     let fields = history::changed_fields(context, kind, &present, &object)?;
+
+    let versions = RevertedVersions {
+        present: &present,
+        earlier: &earlier,
+    };
+
+    managers::hand_back(&kind.schema, &mut object, &versions, &clock::seconds(context.now));
 
     // The plan stays in memory while its update waits.
     let TreeSize { values, bytes, .. } = TreeSize::of(&object);

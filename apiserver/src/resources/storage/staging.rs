@@ -22,7 +22,7 @@ pub(crate) struct TransactionStaging {
     base: View,
     /// Whether the transaction will not be proposed. Webhooks are told so.
     pub(crate) dry_run: bool,
-    /// Whether created objects keep the field managers that they name, and get no other.
+    /// Whether the objects keep the field managers that they name, and get no other.
     pub(crate) keeps_managers: bool,
     staged: Mutex<StagedWrites>,
 }
