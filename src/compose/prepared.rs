@@ -30,6 +30,9 @@ use tokio_util::sync::CancellationToken;
 
 use super::{AccessConfig, AdminPermissions, ServerConfig, health, metrics};
 
+/// Lets `view`, `edit` and `admin` use `kubectl top`. The role of metrics-server has another name, so that Helm can still install it.
+const METRICS_READER: &str = "role kontiki:metrics-reader for=view\n  read metrics.k8s.io nodes pods\n";
+
 /// Number of requests for restore points that may wait for the one that is being answered.
 const RESTORE_POINT_QUERIES_MAX: usize = 8;
 
@@ -471,6 +474,8 @@ fn api_config(
     // Without nodes, as in `kontiki dev`, nothing could provide a volume or a measurement.
     if config.node.is_some() || config.administrator == AdminPermissions::ByRole {
         api.bootstrap_objects.push(controllers::local_storage_class());
+        api.bootstrap_objects
+            .extend(access::bootstrap::objects_of(METRICS_READER));
         api.resource_metrics = true;
     }
 
