@@ -48,7 +48,7 @@ use std::path::{Path, PathBuf};
 /// The crates of this workspace that each crate may depend on. The missing entries are what the table is for: controllers,
 /// nodeagent and netproxy are ordinary clients of the API, and the state machine `mvcc` does not depend on the log. Only
 /// the binary depends on `ops/local` and `ops/migrate`, and no component depends on a crate in `ops/`.
-const EDGES: [(&str, &[&str]); 50] = [
+const EDGES: [(&str, &[&str]); 51] = [
     ("proto", &[]),
     ("lib/allocator", &[]),
     ("lib/api-objects", &["json-tree", "values"]),
@@ -67,6 +67,7 @@ const EDGES: [(&str, &[&str]); 50] = [
     ("lib/text-file", &[]),
     ("lib/values", &["json-tree"]),
     ("lib/volume-data", &["api-objects", "tasks"]),
+    ("lib/x509", &[]),
     ("raft-store/mvcc", &["proto"]),
     (
         "raft-store",
@@ -103,7 +104,15 @@ const EDGES: [(&str, &[&str]); 50] = [
     ),
     (
         "apiserver/access",
-        &["cel-k8s", "durable", "json-tree", "k8s", "text-file", "values"],
+        &[
+            "cel-k8s",
+            "durable",
+            "json-tree",
+            "k8s",
+            "text-file",
+            "values",
+            "x509",
+        ],
     ),
     (
         "apiserver",
@@ -164,6 +173,7 @@ const EDGES: [(&str, &[&str]); 50] = [
             "text-file",
             "values",
             "volume-data",
+            "x509",
         ],
     ),
     (
@@ -193,6 +203,7 @@ const EDGES: [(&str, &[&str]); 50] = [
             "controller-runtime",
             "tasks",
             "values",
+            "x509",
         ],
     ),
     (

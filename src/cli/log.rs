@@ -11,7 +11,7 @@ use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
 
 /// The crates of this project, as targets of log messages. A filter matches the beginning of a target, so `kontiki` also selects
 /// the crates in `ops/`, whose names begin with it.
-const OWN: [&str; 33] = [
+const OWN: [&str; 34] = [
     "kontiki",
     "access",
     "acme",
@@ -45,6 +45,7 @@ const OWN: [&str; 33] = [
     "text_file",
     "values",
     "volume_data",
+    "x509",
 ];
 
 #[derive(Debug, Args)]

@@ -152,12 +152,17 @@ pub fn client_verifier(auth: &ClientAuth) -> Result<Arc<dyn ClientCertVerifier>,
         return Err("ca.crl contains no revocation list in PEM".to_owned());
     }
 
-    let builder =
-        WebPkiClientVerifier::builder_with_provider(authorities(&auth.authorities)?.into(), PROVIDER.clone());
+    let roots = Arc::new(authorities(&auth.authorities)?);
 
-    builder
-        .with_crls(lists)
-        .enforce_revocation_expiration()
-        .build()
-        .map_err(|error| format!("cannot use ca.crl: {error}"))
+    let verifier = x509::ClientCertificateVerifier::with(|provider| {
+        WebPkiClientVerifier::builder_with_provider(roots.clone(), provider)
+            .with_crls(lists.clone())
+            .enforce_revocation_expiration()
+            .build()
+    });
+
+    match verifier {
+        Ok(verifier) => Ok(Arc::new(verifier)),
+        Err(error) => Err(format!("cannot use ca.crl: {error}")),
+    }
 }

@@ -10,10 +10,8 @@ use axum::response::Response;
 use http::{StatusCode, header};
 use hyper::body::Incoming;
 use listener::{ConnectionLimits, ConnectionTracker, TrackedConnection, TrackedStream, share_of_files};
-use rustls::RootCertStore;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::server::WebPkiClientVerifier;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
@@ -189,13 +187,9 @@ fn tls_config(tls: &ServerTls) -> Result<rustls::ServerConfig, AgentServerError>
     };
 
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(certificates(&tls.client_ca_pem)?);
 
-    let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&provider))
-        // The router rejects clients without a certificate: an HTTP status is easier to understand than a TLS alert.
-        .allow_unauthenticated()
-        .build()
+    // The router rejects clients without a certificate: an HTTP status is easier to understand than a TLS alert.
+    let verifier = x509::ClientCertificateVerifier::new(&certificates(&tls.client_ca_pem)?)
         .map_err(AgentServerError::ClientAuthority)?;
 
     let key = PrivateKeyDer::from_pem_slice(tls.key_pem.as_bytes()).map_err(AgentServerError::Pem)?;
@@ -203,7 +197,7 @@ fn tls_config(tls: &ServerTls) -> Result<rustls::ServerConfig, AgentServerError>
     let mut config = rustls::ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .map_err(AgentServerError::Tls)?
-        .with_client_cert_verifier(verifier)
+        .with_client_cert_verifier(Arc::new(verifier))
         .with_single_cert(certificates(&tls.certificate_pem)?, key)
         .map_err(AgentServerError::Tls)?;
 

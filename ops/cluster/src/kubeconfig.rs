@@ -28,6 +28,8 @@ use kube::client::middleware::{AuthLayer, ExtraHeadersLayer};
 use kube::client::{Body, ConfigExt as _};
 use kube::config::{AuthInfo, Cluster, ExecInteractiveMode, Kubeconfig};
 use rustls::client::{ResolvesClientCert, Resumption};
+use rustls::pki_types::PrivateKeyDer;
+use rustls::pki_types::pem::PemObject as _;
 use tower::{BoxError, ServiceBuilder, ServiceExt as _};
 
 pub use error::KubeconfigError;
@@ -404,7 +406,8 @@ fn take_version_1_identity(user: &mut AuthInfo) -> Option<Arc<dyn ResolvesClient
     let fields = json!(user);
     let certificate = material(&fields, "client-certificate").ok()??;
     let key = material(&fields, "client-key").ok()??;
-    let identity = access::pki::version_1_identity(&certificate, &key)?;
+    let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).ok()?;
+    let identity = access::pki::version_1_identity(&access::pki::certificates(&certificate), &key)?;
 
     user.client_certificate_data = None;
     user.client_key_data = None;

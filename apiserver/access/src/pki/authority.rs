@@ -10,11 +10,11 @@ use rcgen::{
 };
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
+use x509::der::{self, BIT_STRING, SEQUENCE, tagged};
 use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::ParsedExtension;
 
 use super::PkiError;
-use super::der::{self, BIT_STRING, SEQUENCE, tagged};
 use crate::text_file::decode;
 
 /// Certificates are valid from this long before they are issued, to allow for clocks that are behind.

@@ -15,10 +15,11 @@ use jiff::Timestamp;
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
 use serde::{Deserialize, Serialize};
+use x509::der;
 use x509_parser::parse_x509_certificate;
 
 use super::handshake::ALGORITHMS;
-use super::{CertificateAuthority, IssuedCertificate, PkiError, der, hex};
+use super::{CertificateAuthority, IssuedCertificate, PkiError, hex};
 
 /// Number of predecessors to which the chain of a server leads. Verifiers limit the length of a chain to about six.
 const LINKS_MAX: usize = 3;

@@ -44,9 +44,9 @@ fn link(signer: &CertificateAuthority, signed: &CertificateAuthority) -> Option<
 #[cfg(test)]
 mod tests {
     use jiff::Timestamp;
+    use x509::der::{self, SEQUENCE, tagged};
 
     use super::*;
-    use crate::pki::der::{self, SEQUENCE, tagged};
     use crate::pki::{IssuedCertificate, TrustedRoots};
 
     /// An authority whose name has its attribute twice, as those of a company's directory have `DC`.

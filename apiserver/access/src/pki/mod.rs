@@ -6,9 +6,7 @@
 //! an argument; only the keys depend on the system's random generator.
 
 mod authority;
-mod clients;
 mod dates;
-mod der;
 mod ecdsa_token_key;
 mod handshake;
 mod join;
@@ -31,7 +29,6 @@ mod witness;
 
 pub use authority::{CertificateAuthority, CertificateUsage, IssuedCertificate};
 pub(crate) use authority::{hex, pem};
-pub use clients::{ClientCertificateVerifier, version_1_identity};
 pub use dates::is_plausible;
 pub use join::{AgentToken, JoinToken};
 pub use kubeconfig::{Kubeconfig, kubeconfig, kubeconfig_cluster_name};
@@ -52,6 +49,7 @@ pub use tls::{client_config, server_config};
 pub use trust::{ClientIdentity, connect_error, trusting};
 pub use unverified::unverified;
 pub use witness::WitnessCertificate;
+pub use x509::{ClientCertificateVerifier, version_1_identity};
 
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -9,12 +9,12 @@ use std::net::IpAddr;
 
 use jiff::{SignedDuration, Timestamp};
 use rcgen::{KeyPair, SignatureAlgorithm};
+use x509::der::{BIT_STRING, INTEGER, SEQUENCE, VERSION_3, tagged};
 use x509_parser::certification_request::X509CertificationRequest;
 use x509_parser::extensions::{GeneralName, ParsedExtension};
 use x509_parser::prelude::FromDer;
 
 use super::authority::subject_key;
-use super::der::{BIT_STRING, INTEGER, SEQUENCE, VERSION_3, tagged};
 use super::{CertificateAuthority, PkiError, pem};
 
 /// Maximum validity of a signed certificate.

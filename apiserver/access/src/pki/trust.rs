@@ -43,7 +43,10 @@ pub fn trusting(
         .with_custom_certificate_verifier(Arc::new(TrustStore::new(roots)));
 
     Ok(match client {
-        Some((chain, key)) => builder.with_client_auth_cert(chain, key)?,
+        Some((chain, key)) => match x509::version_1_identity(&chain, &key) {
+            Some(identity) => builder.with_client_cert_resolver(identity),
+            None => builder.with_client_auth_cert(chain, key)?,
+        },
         None => builder.with_no_client_auth(),
     })
 }

@@ -2,14 +2,17 @@
 
 use x509_parser::asn1_rs::{Any, FromDer as _};
 
-pub(super) const INTEGER: u8 = 0x02;
-pub(super) const BIT_STRING: u8 = 0x03;
-pub(super) const SEQUENCE: u8 = 0x30;
+/// The tag of an integer.
+pub const INTEGER: u8 = 0x02;
+/// The tag of a string of bits.
+pub const BIT_STRING: u8 = 0x03;
+/// The tag of a sequence.
+pub const SEQUENCE: u8 = 0x30;
 /// The first field in the body of a certificate. One of version 1 lacks it.
-pub(super) const VERSION_3: &[u8] = &[0xa0, 3, INTEGER, 1, 2];
+pub const VERSION_3: &[u8] = &[0xa0, 3, INTEGER, 1, 2];
 
 /// Encodes a value: tag, length and content.
-pub(super) fn tagged(tag: u8, parts: &[&[u8]]) -> Vec<u8> {
+pub fn tagged(tag: u8, parts: &[&[u8]]) -> Vec<u8> {
     let length: usize = parts.iter().map(|part| part.len()).sum();
     let mut der = vec![tag];
 
@@ -28,7 +31,7 @@ pub(super) fn tagged(tag: u8, parts: &[&[u8]]) -> Vec<u8> {
 
 /// Returns the encoded fields of a sequence. `None` unless [`tagged`] makes the same bytes of them again, so that no second
 /// encoding of a certificate is accepted.
-pub(super) fn fields(sequence: &[u8]) -> Option<Vec<&[u8]>> {
+pub fn fields(sequence: &[u8]) -> Option<Vec<&[u8]>> {
     let mut rest = content(sequence)?;
     let mut fields = Vec::new();
 
@@ -42,7 +45,7 @@ pub(super) fn fields(sequence: &[u8]) -> Option<Vec<&[u8]>> {
 }
 
 /// Returns a value without its tag and length.
-pub(super) fn content(value: &[u8]) -> Option<&[u8]> {
+pub fn content(value: &[u8]) -> Option<&[u8]> {
     let (_, value) = Any::from_der(value).ok()?;
     Some(value.data)
 }

@@ -8,32 +8,30 @@ use std::sync::{Arc, LazyLock};
 use rustls::client::ResolvesClientCert;
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::crypto::CryptoProvider;
+use rustls::crypto::aws_lc_rs::default_provider;
+use rustls::pki_types::{
+    AlgorithmIdentifier, CertificateDer, InvalidSignature, PrivateKeyDer, SignatureVerificationAlgorithm,
+    UnixTime,
+};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::server::{VerifierBuilderError, WebPkiClientVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{DigitallySignedStruct, DistinguishedName, Error, RootCertStore, SignatureScheme};
-use rustls_pki_types::pem::PemObject as _;
-use rustls_pki_types::{
-    AlgorithmIdentifier, CertificateDer, InvalidSignature, PrivateKeyDer, SignatureVerificationAlgorithm,
-    UnixTime,
-};
 
-use super::der::{self, INTEGER, SEQUENCE, VERSION_3, tagged};
-use super::handshake::ALGORITHMS;
-use super::{certificates, provider};
+use crate::der::{self, INTEGER, SEQUENCE, VERSION_3, tagged};
 
 /// The fields in the body of version 1: serial number, algorithm, issuer, validity, subject and key.
 const VERSION_1_FIELDS: usize = 6;
 
 /// The cryptography for chains whose leaf was converted.
 static CONVERTED_PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
+    let mut provider = default_provider();
     let mut algorithms: Vec<&'static dyn SignatureVerificationAlgorithm> = Vec::new();
 
-    for algorithm in ALGORITHMS.all {
+    for algorithm in provider.signature_verification_algorithms.all {
         algorithms.push(Box::leak(Box::new(OfOriginalBody(*algorithm))));
     }
 
-    let mut provider = CryptoProvider::clone(&provider());
     provider.signature_verification_algorithms.all = algorithms.leak();
     Arc::new(provider)
 });
@@ -54,12 +52,20 @@ impl ClientCertificateVerifier {
         let mut store = RootCertStore::empty();
         store.add_parsable_certificates(roots.iter().cloned());
         let store = Arc::new(store);
-        let verifier =
-            |provider| WebPkiClientVerifier::builder_with_provider(store.clone(), provider).build();
 
+        Self::with(|provider| WebPkiClientVerifier::builder_with_provider(store.clone(), provider).build())
+    }
+
+    /// Verifies like the verifier that `build` makes with the given cryptography, such as one with revocation lists.
+    ///
+    /// # Errors
+    /// Those of `build`.
+    pub fn with<E>(
+        build: impl Fn(Arc<CryptoProvider>) -> Result<Arc<dyn ClientCertVerifier>, E>,
+    ) -> Result<Self, E> {
         Ok(Self {
-            version_3: verifier(provider())?,
-            converted: verifier(Arc::clone(&CONVERTED_PROVIDER))?,
+            version_3: build(Arc::new(default_provider()))?,
+            converted: build(Arc::clone(&CONVERTED_PROVIDER))?,
         })
     }
 }
@@ -114,16 +120,14 @@ impl ClientCertVerifier for ClientCertificateVerifier {
 
 /// Lets a client show a certificate of version 1, which rustls does not load by itself. Returns `None` for any other
 /// certificate, and if the key is not that of the certificate.
-pub fn version_1_identity(chain_pem: &str, key_pem: &str) -> Option<Arc<dyn ResolvesClientCert>> {
-    let chain = certificates(chain_pem);
+pub fn version_1_identity(
+    chain: &[CertificateDer<'static>],
+    key: &PrivateKeyDer<'_>,
+) -> Option<Arc<dyn ResolvesClientCert>> {
     let converted = as_version_3(chain.first()?)?;
-    let key = PrivateKeyDer::from_pem_slice(key_pem.as_bytes()).ok()?;
-    let matching = CertifiedKey::from_der(vec![converted], key, &provider()).ok()?;
-
-    Some(Arc::new(SingleCertAndKey::from(CertifiedKey::new(
-        chain,
-        matching.key,
-    ))))
+    let matching = CertifiedKey::from_der(vec![converted], key.clone_key(), &default_provider()).ok()?;
+    let original = CertifiedKey::new(chain.to_vec(), matching.key);
+    Some(Arc::new(SingleCertAndKey::from(original)))
 }
 
 /// Adds the field for version 3 to a certificate of version 1. Returns `None` for any other certificate.
@@ -171,29 +175,53 @@ impl SignatureVerificationAlgorithm for OfOriginalBody {
 
 #[cfg(test)]
 mod tests {
-    use jiff::{SignedDuration, Timestamp};
+    use rcgen::{
+        BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair, SigningKey as _,
+    };
+    use rustls::pki_types::PrivatePkcs8KeyDer;
 
     use super::*;
-    use crate::pki::{CertificateAuthority, IssuedCertificate, pem};
 
-    fn authority(name: &str) -> CertificateAuthority {
-        CertificateAuthority::create(name, Timestamp::now()).expect("an authority")
+    type Authority = CertifiedIssuer<'static, KeyPair>;
+
+    const VERSION_1: &[u8] = &[];
+
+    fn key() -> KeyPair {
+        KeyPair::generate().expect("a key")
     }
 
-    /// Signs the fields of `issued` again, without the extensions, and with the version only if one is given.
-    fn bare(signer: &CertificateAuthority, issued: &IssuedCertificate, version: &[u8]) -> Vec<u8> {
-        let parts = der::fields(&issued.certificate).expect("a certificate");
+    fn of_authority(name: &str) -> CertificateParams {
+        let mut params = CertificateParams::default();
+        params.distinguished_name.push(DnType::CommonName, name);
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        params
+    }
+
+    fn root() -> Authority {
+        Authority::self_signed(of_authority("root"), key()).expect("an authority")
+    }
+
+    /// A certificate without extensions that expires in the year `until`.
+    fn issue(signer: &Authority, key: &KeyPair, version: &[u8], until: i32) -> Vec<u8> {
+        let mut params = CertificateParams::default();
+        params.not_after = rcgen::date_time_ymd(until, 1, 1);
+        let draft = params.signed_by(key, signer).expect("a certificate");
+
+        let parts = der::fields(draft.der()).expect("a certificate");
         let mut fields = der::fields(parts[0]).expect("a body");
         fields.truncate(1 + VERSION_1_FIELDS);
         fields[0] = version;
 
-        signer
-            .sign_body(&tagged(SEQUENCE, &fields), parts[1])
-            .expect("a signature")
+        let body = tagged(SEQUENCE, &fields);
+        let signature = signer.key().sign(&body).expect("a signature");
+        tagged(
+            SEQUENCE,
+            &[&body, parts[1], &tagged(der::BIT_STRING, &[&[0], &signature])],
+        )
     }
 
-    fn is_accepted(root: &CertificateAuthority, leaf: &[u8], issuers: &[CertificateDer<'_>]) -> bool {
-        ClientCertificateVerifier::new(std::slice::from_ref(root.certificate()))
+    fn is_accepted(root: &Authority, leaf: &[u8], issuers: &[CertificateDer<'_>]) -> bool {
+        ClientCertificateVerifier::new(std::slice::from_ref(root.der()))
             .expect("a verifier")
             .verify_client_cert(&leaf.into(), issuers, UnixTime::now())
             .is_ok()
@@ -201,44 +229,61 @@ mod tests {
 
     #[test]
     fn version_1_is_verified_like_version_3() {
-        let now = Timestamp::now();
-        let root = authority("root");
-        let kim = root.client("kim", None, now).expect("issued");
-        assert!(is_accepted(&root, &bare(&root, &kim, &[]), &[]));
-        assert!(!is_accepted(&root, &bare(&authority("root"), &kim, &[]), &[]));
+        let trusted = root();
+        assert!(is_accepted(
+            &trusted,
+            &issue(&trusted, &key(), VERSION_1, 4000),
+            &[]
+        ));
+        assert!(!is_accepted(
+            &trusted,
+            &issue(&trusted, &key(), VERSION_1, 2000),
+            &[]
+        ));
+        assert!(!is_accepted(
+            &trusted,
+            &issue(&root(), &key(), VERSION_1, 4000),
+            &[]
+        ));
 
-        let long_ago = now - SignedDuration::from_hours(24 * 400);
-        let expired = root.client("kim", None, long_ago).expect("issued");
-        assert!(!is_accepted(&root, &bare(&root, &expired, &[]), &[]));
-
-        let (between, link) = root.successor("between", now).expect("an authority");
-        let lee = bare(&between, &between.client("lee", None, now).expect("issued"), &[]);
-        assert!(is_accepted(&root, &lee, &certificates(&link)));
-        assert!(!is_accepted(&root, &lee, &[]));
+        let between = Authority::signed_by(of_authority("between"), key(), &trusted).expect("an authority");
+        let leaf = issue(&between, &key(), VERSION_1, 4000);
+        assert!(is_accepted(&trusted, &leaf, std::slice::from_ref(between.der())));
+        assert!(!is_accepted(&trusted, &leaf, &[]));
     }
 
+    /// Otherwise the holder of a revoked certificate could make another one of it.
     #[test]
     fn a_holder_cannot_change_the_version() {
-        let root = authority("root");
-        let kim = root.client("kim", None, Timestamp::now()).expect("issued");
-        let old = bare(&root, &kim, &[]);
-        assert!(!is_accepted(&root, &as_version_3(&old).expect("converted"), &[]));
+        let trusted = root();
+        let key = key();
+        let old = issue(&trusted, &key, VERSION_1, 4000);
+        assert!(!is_accepted(
+            &trusted,
+            &as_version_3(&old).expect("converted"),
+            &[]
+        ));
 
-        let new = bare(&root, &kim, VERSION_3);
-        assert!(is_accepted(&root, &new, &[]));
+        let new = issue(&trusted, &key, VERSION_3, 4000);
+        assert!(is_accepted(&trusted, &new, &[]));
+
         let mut parts = der::fields(&new).expect("a certificate");
         parts[0] = der::fields(&old).expect("a certificate")[0];
-        assert!(!is_accepted(&root, &tagged(SEQUENCE, &parts), &[]));
+        assert!(!is_accepted(&trusted, &tagged(SEQUENCE, &parts), &[]));
     }
 
     #[test]
     fn a_client_shows_version_1_only_with_its_key() {
-        let root = authority("root");
-        let kim = root.client("kim", None, Timestamp::now()).expect("issued");
-        let old = pem("CERTIFICATE", &bare(&root, &kim, &[]));
+        let own = key();
 
-        assert!(version_1_identity(&old, &kim.key_pem()).is_some());
-        assert!(version_1_identity(&old, &root.issued().key_pem()).is_none());
-        assert!(version_1_identity(&kim.certificate_pem(), &kim.key_pem()).is_none());
+        let is_shown = |version, key: &KeyPair| {
+            let certificate = issue(&root(), &own, version, 4000);
+            let key = PrivatePkcs8KeyDer::from(key.serialize_der());
+            version_1_identity(&[certificate.into()], &key.into()).is_some()
+        };
+
+        assert!(is_shown(VERSION_1, &own));
+        assert!(!is_shown(VERSION_1, &key()));
+        assert!(!is_shown(VERSION_3, &own));
     }
 }
