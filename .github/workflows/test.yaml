@@ -18,7 +18,8 @@ jobs:
     # The tests install Debian's packages, and create namespaces and cgroups.
     container:
       image: rust:1-bookworm
-      options: --privileged --init --volume /dev:/dev
+      # Nodes load modules, and keep their overlays in /tmp, which therefore must not be one itself.
+      options: --privileged --init --volume /dev:/dev --volume /lib/modules:/lib/modules:ro --volume /tmp
     timeout-minutes: 240
     env:
       # The disk of a runner is too small for debug information.
