@@ -14,7 +14,8 @@ jobs:
     container:
       image: rust:1-bookworm
       # The build runs a node, to order the functions of the program.
-      options: --privileged
+      # Nodes load modules, and keep their overlays in /tmp, which therefore must not be one itself.
+      options: --privileged --init --volume /dev:/dev --volume /lib/modules:/lib/modules:ro --volume /tmp
     env:
       # The checkout belongs to another user than root.
       GIT_CONFIG_COUNT: "1"
@@ -59,6 +60,7 @@ jobs:
     timeout-minutes: 20
     permissions:
       contents: write
+      packages: write
     steps:
       - uses: actions/checkout@v5
         with:
@@ -71,4 +73,5 @@ jobs:
         env:
           GH_TOKEN: ${{ github.token }}
           GH_REPO: ${{ github.repository }}
+          KONTIKI_REGISTRY: ghcr.io/${{ github.repository_owner }}
           KONTIKI_SIGNING_KEY: ${{ secrets.KONTIKI_SIGNING_KEY }}

@@ -1,6 +1,6 @@
 #!/bin/sh
 # Plays the way of a release from the downloads to `kontiki upgrade apply`: publishing.sh KONTIKI. It runs in the repository.
-# /bin/true stands for each program, files for their URLs, and a script for gh.
+# /bin/true stands for each program, files for their URLs, and scripts for gh and skopeo.
 set -eu
 . .ci/lib
 . tests/server/packages/outcomes.sh
@@ -91,3 +91,29 @@ ends 0 'install.sh: OK' env --chdir "$release" sh -c "$of_manual"
 echo >>"$release/SHA256SUMS"
 ends 10 'wrong signature' upgrade --public-key "$work/own.pub"
 accepted
+
+# A pre-release has all its files, under names that GitHub keeps. The copy of the repository has no crates to list.
+cp -R --parents Cargo.lock examples/images "$work/checkout/"
+printf '[workspace.package]\nversion = "9.0.0-rc.1"\n' >"$work/checkout/Cargo.toml"
+printf '## 9.0.0-rc.1\nNotes\n' >"$work/checkout/CHANGELOG.md"
+cp /bin/true "$work/bin/cargo"
+rm "$release"/*
+CARGO_HOME=$work "$work/checkout/x" package --fast --no-runtime --binary /bin/true --output "$release"
+[ "$(dpkg-deb --field "$release/kontiki_9.0.0-rc.1_$processor.deb" Version)" = 9.0.0~rc.1 ]
+[ "$(grep -Ec '  kontiki.9\.0\.0-rc\.1.*\.(deb|rpm)$' "$release/SHA256SUMS")" = 2 ]
+
+# Each image is pushed once, for all processors.
+python3 examples/images/mkimage.py "$release/kontiki-9.0.0-rc.1-other64.oci.tar" kontiki packaging/action --architecture other64
+(cd "$release" && sha256sum -- *other64* >>SHA256SUMS)
+cat >"$work/bin/skopeo" <<'END'
+#!/bin/sh
+[ "$1" != login ] || exec grep -qx secret
+for word in "$@"; do case $word in oci:*) layout=${word#oci:} ;; esac; done
+index=$(grep -oE '[0-9a-f]{64}' "$layout/index.json")
+echo "$word" $(grep -oE '"[a-z]+64"' "$layout/blobs/sha256/$index" | tr -d '"')
+END
+chmod +x "$work/bin/skopeo"
+(export KONTIKI_REGISTRY=registry.invalid/Owner GITHUB_ACTOR=owner GH_TOKEN=secret && publish v9.0.0-rc.1) >"$work/published"
+grep -qx -e --prerelease "$work/published"
+[ "$(grep ^docker: "$work/published")" = "docker://registry.invalid/owner/kontiki:9.0.0-rc.1 $processor other64
+docker://registry.invalid/owner/kontiki-dev:9.0.0-rc.1 $processor" ]
