@@ -1,5 +1,5 @@
 name: Start Kontiki
-description: Installs Kontiki on a Linux runner, starts a cluster, and sets KUBECONFIG for the following steps.
+description: Installs Kontiki on a Linux runner, starts a cluster, and sets KUBECONFIG for the following steps. The cluster ends with the job.
 
 inputs:
   mode:
@@ -14,22 +14,15 @@ inputs:
   public-key:
     description: File with the public key of the publisher. The release must then have its signature.
     default: ""
+  job-status:
+    description: Do not set it. It tells the last step whether to print the logs.
+    default: ${{ job.status }}
 
 outputs:
   kubeconfig:
     description: Path of the administrator's kubeconfig.
-    value: ${{ steps.start.outputs.kubeconfig }}
 
 runs:
-  using: composite
-  steps:
-    - id: start
-      shell: sh
-      run: sh "$GITHUB_ACTION_PATH/start"
-      env:
-        MODE: ${{ inputs.mode }}
-        FLAGS: ${{ inputs.flags }}
-        RELEASE: ${{ inputs.release }}
-        PUBLIC_KEY: ${{ inputs.public-key }}
-        ACTION_REPOSITORY: ${{ github.action_repository }}
-        ACTION_REF: ${{ github.action_ref }}
+  using: node24
+  main: main.cjs
+  post: post.cjs

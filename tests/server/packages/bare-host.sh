@@ -51,7 +51,7 @@ inside() {
     trap '[ $? = 0 ] || tail -n 30 /run/*.log' EXIT
 
     MODE=node FLAGS='' RELEASE=$work/release PUBLIC_KEY=$work/publisher.pub RUNNER_TEMP=/run GITHUB_ENV=/run/env \
-        GITHUB_OUTPUT=/run/outputs sh packaging/action/start
+        GITHUB_OUTPUT=/run/outputs GITHUB_STATE=/run/state sh packaging/action/start
     KUBECONFIG=$(sed -n 's/^KUBECONFIG=//p' /run/env)
     export KUBECONFIG
 
@@ -68,7 +68,8 @@ inside() {
     kubectl delete pod on-host --now --timeout=120s
     kubectl get nodes -o wide
 
-    kontiki uninstall --yes
+    # shellcheck disable=SC2046
+    ends 0 'hello from kontiki' env $(sed 's/^/STATE_/' /run/state) JOB_STATUS=failure sh packaging/action/stop
     [ ! -L /usr/local/bin/kubectl ]
 }
 

@@ -155,13 +155,22 @@ ends 0 'the programs in /opt/kontiki removed' kontiki uninstall --yes
 # The action starts `kontiki dev` for the following steps. bare-host.sh plays its other mode.
 action() {
     env MODE=dev FLAGS='--nodes 1' RELEASE='' PUBLIC_KEY='' ACTION_REPOSITORY=owner/kontiki ACTION_REF=v1 GITHUB_SERVER_URL=$url \
-        RUNNER_TEMP=/run GITHUB_ENV=/run/env GITHUB_OUTPUT=/run/outputs "$@" sh /mnt/action/start
+        RUNNER_TEMP=/run GITHUB_ENV=/run/env GITHUB_OUTPUT=/run/outputs GITHUB_STATE=/run/state "$@" sh /mnt/action/start
 }
 mkdir -p /run/www/owner/kontiki/releases/download
 ln -s /mnt /run/www/owner/kontiki/releases/download/v1
 ends 2 'must be dev or node' action MODE=other
 ends 2 'the input release is needed' action ACTION_REF=main
 ends 10 'cannot get the signature' action PUBLIC_KEY=/run/own.pub
+rm /run/state
 ends 0 verified action
 ends 0 Ready env "$(cat /run/env)" kontiki get nodes
+# Its last step prints the logs of a job that has failed, and leaves nothing.
+after_job() { sed 's/^/STATE_/' /run/state | xargs sh -c 'env "$@" JOB_STATUS=$0 sh /mnt/action/stop' "$1"; }
+after_job failure >/run/printed
+grep -q '^KUBECONFIG=' /run/printed
+grep -q 'LAST SEEN\|No resources' /run/printed
+[ -z "$(cat "/proc/$(sed -n 's/^PID=//p' /run/state)/cmdline")" ]
+[ ! -e "$(sed -n 's/^FOLDER=//p' /run/state)" ]
+[ -z "$(after_job success)" ]
 [ -z "$(find /usr/local -maxdepth 1 -name '.kontiki.*')" ]

@@ -192,6 +192,7 @@ fn build(folder: &Path) -> Result<()> {
         ("tests/scripts/kubelet.yaml", "kubelet.yaml"),
         ("tests/server/packages/outcomes.sh", "outcomes.sh"),
         ("packaging/action/start", "action/start"),
+        ("packaging/action/stop", "action/stop"),
     ] {
         let copy = folder.join("packages").join(copy);
         std::fs::create_dir_all(copy.parent().context("it is in a folder")?)?;
