@@ -696,6 +696,22 @@ VM = Stage(
             steps=[Needs(EMULATOR, install('engines'), install('image'), vm_run('container', profile='debug'))],
         ),
         Part(
+            'workflows',
+            shows="the workflows for GitHub in their jobs' root directories, under Docker, and on cgroup v2",
+            steps=[
+                Needs(
+                    EMULATOR,
+                    Needs(
+                        root('the root directories of the jobs need root'),
+                        install('engines'),
+                        install('image'),
+                        install('push'),
+                        run('sh tests/workflows/run $target/debug/kontiki $target/workflows'),
+                    ),
+                )
+            ],
+        ),
+        Part(
             'nfs',
             shows='a shared volume whose server goes away; with PROJECTS also through csi-driver-nfs',
             steps=[Needs(EMULATOR, Needs(debian_for('NFS'), install('nfs'), vm_run('nfs', profile='debug')))],
@@ -725,6 +741,7 @@ VM = Stage(
         'tests/vm/',
         'tests/proxy/',
         'tests/container/',
+        'tests/workflows/',
         'packaging/',
         'netproxy/src/kernel',
         'netproxy/src/compile',

@@ -4,6 +4,7 @@
 # for itself. DIR is an empty directory. The network namespace is that of the caller.
 #
 # The machine reads paths of scripts from standard input, runs each one, and prints `exit CODE`. It ends with its input.
+# SCRIPT_SECONDS is the limit for each script (300).
 set -eu
 
 # The hierarchies of cgroup v1, or the single one of cgroup v2.
@@ -87,7 +88,7 @@ END
     echo ready
     while read -r script; do
         code=0
-        timeout --foreground 300 sh "$script" </dev/null || code=$?
+        timeout --foreground "${SCRIPT_SECONDS:-300}" sh "$script" </dev/null || code=$?
         echo "exit $code"
     done
 }
