@@ -19,7 +19,7 @@ use netproxy::views::text;
 use raft_store::{Interest, Store, View};
 use tokio::time::Instant;
 
-use crate::status::{ClusterHealth, FindingName, FindingSeverity, HealthFinding, HealthReporter};
+use crate::status::{FindingName, FindingSeverity, HealthFinding, HealthReporter};
 use destination::{DeliveryError, ReceiverEndpoint};
 use kontiki_cluster::config::cluster::ClusterSettings;
 use ledger::DeliveryLog;
@@ -251,7 +251,7 @@ impl Notifier {
             // The heartbeat is the only sign that the cluster lives, so no tenant may be able to stop it.
             let is_well = memory.notifications.failures < FAILURES_REPORTED
                 && findings.iter().all(|finding| {
-                    finding.health == ClusterHealth::Healthy || finding.is(OWN) || finding.is_of_tenants()
+                    finding.severity == FindingSeverity::Info || finding.is(OWN) || finding.is_of_tenants()
                 });
 
             if let Some(receiver) = receivers.heartbeat.as_ref().filter(|_| leads && is_well)

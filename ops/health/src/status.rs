@@ -9,6 +9,7 @@
 //! |---|---|
 //! | `catalog`, `finding`, `advice` | the names and severities of findings, their fields, and the commands that they recommend |
 //! | `incidents` | groups each symptom with the finding that causes it |
+//! | `planned` | lowers the warnings that follow from the work on a drained host |
 //! | `report`, `facts`, `metrics`, `cached`, `error` | collect the facts, and turn them into the status and the metrics |
 //! | `own`, `witness`, `summary` | run the checks of one server or witness, and carry their results to the others |
 //! | `storage`, `disks`, `backups`, `keys`, `process` | the checks that `own` and `witness` run |
@@ -28,6 +29,7 @@ mod incidents;
 mod keys;
 mod metrics;
 mod own;
+mod planned;
 mod process;
 mod report;
 mod served;

@@ -153,7 +153,19 @@ impl ClusterFacts {
             }
         }
 
-        incidents::arranged(merged(found))
+        let mut found = incidents::arranged(merged(found));
+
+        if let Some(objects) = &self.objects
+            && !objects.inspection.planned.is_none()
+        {
+            objects
+                .inspection
+                .planned
+                .quieten(&mut found, &self.servers.membership.members);
+            found = incidents::arranged(found);
+        }
+
+        found
     }
 
     /// Why the asked server cannot serve the API.
@@ -316,9 +328,7 @@ mod tests {
 
             let inspection = ObjectInspection {
                 workers: has_listed.then(WorkerSummary::default),
-                refusal: None,
-                findings: Vec::new(),
-                volume_backups: None,
+                ..ObjectInspection::default()
             };
 
             let objects = Some(ApiFacts {

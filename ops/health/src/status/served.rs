@@ -11,6 +11,7 @@ mod claims;
 mod definitions;
 mod deleted_data;
 mod dns;
+mod drains;
 mod extensions;
 mod gateways;
 mod images;
@@ -44,6 +45,7 @@ use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 
 use super::finding::HealthFinding;
+use super::planned::PlannedWork;
 use budget::UnreadObjects;
 use memory::VersionMemory;
 pub(super) use namespace::inspect_namespace;
@@ -125,6 +127,8 @@ pub struct ObjectInspection {
     pub volume_backups: Option<VolumeBackupCoverage>,
     /// The findings of all checks.
     pub findings: Vec<HealthFinding>,
+    /// It is empty if it could not be read, so that no warning is lost.
+    pub planned: PlannedWork,
 }
 
 /// The nodes of a cluster, and the nodes and pods that need attention. These lists have no grace periods.
@@ -173,7 +177,17 @@ impl ObjectInspector {
             let (results, probed) = tokio::join!(results, probing);
             let of_agents = ("node-agents", probed.unwrap_or(Err(CheckError::TimedOut)));
             let results = all_checks().map(|(name, _)| *name).zip(results);
-            merged(results.chain([of_agents]), &self.unread())
+            let mut inspection = merged(results.chain([of_agents]), &self.unread());
+
+            if inspection.workers.is_some() {
+                let finding = tokio::time::timeout(WAIT_MAX, drains::find(&sources, &inspection.findings));
+
+                if let Ok(Ok(planned)) = finding.await {
+                    inspection.planned = planned;
+                }
+            }
+
+            inspection
         })
     }
 
