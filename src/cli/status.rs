@@ -1,4 +1,8 @@
-//! `kontiki status`: asks one of the servers of a cluster for its health, and prints the answer.
+//! `kontiki status`: asks one of the servers of a cluster for its health, or for that of a namespace, and prints the answer.
+
+mod namespace;
+
+use std::time::Duration;
 
 use clap::Args;
 use command::failure::{Failure, FailureCode, FailureContext};
@@ -44,6 +48,12 @@ const OF_USERS: [&str; 8] = [
 
 #[derive(Debug, Args)]
 pub(super) struct StatusArgs {
+    /// Check only this namespace, for which the role view is enough.
+    #[arg(short, long, value_parser = super::export::namespace)]
+    namespace: Option<String>,
+    /// Wait at most this long until the namespace is healthy, as after a deployment.
+    #[arg(long, value_name = "DURATION", requires = "namespace", value_parser = super::access::duration)]
+    wait: Option<Duration>,
     /// Output format.
     #[arg(short, long, value_enum, default_value_t = OutputFormat::Table)]
     output: OutputFormat,
@@ -55,8 +65,8 @@ impl StatusArgs {
     pub(super) fn run(mut self) -> Result<(), Failure> {
         self.connection = self.connection.reading();
 
-        let mut json = run(async { self.connection.members()?.status().await })
-            .map_err(|failure| self.connection.missing_disk().unwrap_or(failure))?;
+        let mut json =
+            run(self.ask()).map_err(|failure| self.connection.missing_disk().unwrap_or(failure))?;
 
         for finding in json
             .get_mut("findings")
@@ -69,17 +79,38 @@ impl StatusArgs {
 
         self.output.print(&json, &page(&json)?)?;
 
+        let checked = match json["namespace"].as_str() {
+            Some(namespace) => format!("the namespace {}", line(namespace)),
+            None => "the cluster".to_owned(),
+        };
+
         match text(&json["health"]) {
             "healthy" => Ok(()),
-            "degraded" => Err(Failure::new(FailureCode::Degraded, "the cluster is degraded")),
+            "degraded" => Err(Failure::new(
+                FailureCode::Degraded,
+                format!("{checked} is degraded"),
+            )),
             "unknown" => Err(Failure::new(
                 FailureCode::Unknown,
-                "the health of the cluster is unknown",
+                format!("the health of {checked} is unknown"),
             )),
             _ => Err(Failure::new(
                 FailureCode::Unavailable,
-                "the cluster is unavailable",
+                format!("{checked} is unavailable"),
             )),
+        }
+    }
+
+    async fn ask(&self) -> Result<Value, Failure> {
+        if let Some(name) = &self.namespace {
+            return namespace::wait(&self.connection.api()?, name, self.wait.unwrap_or_default()).await;
+        }
+
+        match self.connection.members()?.status().await {
+            Err(refusal) if refusal.is(FailureCode::Permission) && !self.connection.is_on_server()? => {
+                namespace::of_user(&self.connection.api()?, refusal).await
+            }
+            answer => answer,
         }
     }
 
@@ -156,8 +187,15 @@ impl StatusArgs {
 
 /// The text for a status in JSON. A server of `kontiki dev` has no members.
 fn page(status: &Value) -> Result<String, Failure> {
-    let servers = MemberList::deserialize(status).step("cannot read the answer of the server")?;
-    let mut lines = vec![format!("Cluster       {}", line(&headline(status)))];
+    let (title, servers) = match status["namespace"].as_str() {
+        Some(namespace) => (format!("Namespace     {namespace}:"), MemberList::default()),
+        None => (
+            "Cluster      ".to_owned(),
+            MemberList::deserialize(status).step("cannot read the answer of the server")?,
+        ),
+    };
+
+    let mut lines = vec![line(&format!("{title} {}", headline(status)))];
 
     if !servers.members.is_empty() {
         let tolerance = servers

@@ -126,9 +126,12 @@ impl PlannedWork {
             return self.displaces_pods && finding.explains.iter().any(|pod| unscheduled.contains(pod));
         }
 
+        // The pods of DaemonSets start only after their node is Ready.
+        let is_restarted = |node: &str| self.displaces_pods && self.drained.contains(node);
+
         nodes
             .iter()
-            .all(|node| self.unready.contains(*node) || self.returning.contains(*node))
+            .all(|node| self.unready.contains(*node) || self.returning.contains(*node) || is_restarted(node))
     }
 }
 
