@@ -15,6 +15,11 @@ use values::resolv_conf::ResolvConf;
 pub(super) const SWAPS: &str = "/proc/swaps";
 /// Addresses for pods in a node's /24, without those of the network, the gateway and broadcasts.
 const POD_ADDRESSES: u32 = 253;
+/// The part of its host's memory that a server reserves, and the bounds of that. It covers a server at rest with the objects of a
+/// cluster that suits such a host.
+const SERVER_DIVISOR: u64 = 8;
+const SERVER_BYTES_MIN: u64 = 256 << 20;
+const SERVER_BYTES_MAX: u64 = 1 << 30;
 
 /// Changes the options of the agent. Returns the file of `resolvConf`, which also names the nameservers of the cluster DNS.
 ///
@@ -89,6 +94,15 @@ pub(super) fn apply(options: &mut AgentOptions) -> Result<Option<PathBuf>, Failu
 
     check_resolv_conf(&path)?;
     Ok(Some(path))
+}
+
+/// The memory that pods may not use on the node of a server, unless the administrator has reserved some. Pods that fill the host
+/// would otherwise make it thrash, and take the API down with it.
+pub(super) fn memory_of_server(host_bytes: u64) -> u64 {
+    let wanted = (host_bytes / SERVER_DIVISOR).clamp(SERVER_BYTES_MIN, SERVER_BYTES_MAX);
+
+    // A tiny host must still run pods. Whole mebibytes read better in the Node.
+    wanted.min(host_bytes / 4) >> 20 << 20
 }
 
 /// The gates of a node, from the data of the ConfigMap with the settings of the cluster.
@@ -241,5 +255,11 @@ mod tests {
 
         std::fs::remove_file(&path).unwrap();
         assert!(check_swap(&path).is_ok());
+    }
+
+    #[test]
+    fn a_server_reserves_an_eighth_of_its_host_within_bounds() {
+        let reserved = [512, 1024, 4096, 65_536].map(|mebibytes| memory_of_server(mebibytes << 20) >> 20);
+        assert_eq!(reserved, [128, 256, 512, 1024]);
     }
 }

@@ -274,6 +274,12 @@ pub(super) fn spawn(
     let mut options = agent_options(&node, cluster);
     options.volume_disk.clone_from(&clients.volume_disk);
     let resolv_conf = super::kubelet::apply(&mut options)?;
+
+    if clients.is_of_server && options.reserved.memory_bytes == 0 {
+        options.reserved.memory_bytes =
+            super::kubelet::memory_of_server(nodeagent::HostCapacity::memory_bytes());
+    }
+
     let addresses = network::addresses(node.address, node.ipv6, cluster)?;
     options.node_ip_secondary = addresses.get(1).copied();
     let openings = node.profile.addressing.openings(&addresses, cluster);
