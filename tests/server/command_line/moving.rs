@@ -2,6 +2,7 @@
 //! of upstream's control plane runs here; tests/upstream/swap/moving.sh has those.
 
 mod content;
+mod users;
 
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
