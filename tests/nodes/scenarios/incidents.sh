@@ -47,6 +47,19 @@ while [ $SECONDS -lt $end ]; do
 done
 PATIENCE=0 shows '' messages
 
+# Neither does the restart of a drained host, for which a pod waits longer than the grace period of an outage.
+app patient agent-0
+kubectl drain agent-0 --ignore-daemonsets --force >/dev/null 2>&1
+cluster kill agent-0 --containers
+shows '*info NodeNotReady*info WorkloadDown: deployment patient/web*info VolumeLost*' ends 3 admin status
+sleep 200
+cluster restart agent-0
+kubectl wait node/agent-0 --for condition=Ready --timeout 300s >/dev/null
+kubectl uncordon agent-0 >/dev/null
+shows 'works' visit patient
+remove namespace patient
+PATIENCE=0 shows '' messages
+
 # One lasting failure hides no later one, and none of them stops the heartbeat.
 hook='annotations: {pre.hook.backup.velero.io/command: "false"}'
 app lab server-0 "$hook"

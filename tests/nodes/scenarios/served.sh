@@ -115,6 +115,13 @@ echo "$all"
 [[ $all != *taken* && $all != *PRIVATE* && $all != *unknown* && $all != *server-0* ]]
 test "$(address taken)" = 192.0.2.1
 
+# A viewer gets the findings of the namespace without what its Secrets contain, and may read the usage of its pods.
+"$KONTIKI" kubeconfig create jane --role view -n default --file jane --kubeconfig "$KUBECONFIG" >/dev/null
+own=$("$KONTIKI" status --kubeconfig jane -o json || true)
+[[ $own == *'ingress default/soon needs a new certificate'* && $own == *pod/default/large* ]]
+[[ $own != *expires* && $own != *closed* && $own != *NodeDiskFull* && $own != *kube-system* ]]
+shows '*web*' kubectl --kubeconfig jane top pods
+
 on agent-0 rm $ROOT/filler
 remove -n kube-system configmap/load-balancer
 remove -n closed job/refused
