@@ -445,6 +445,20 @@ async fn people_come_first_and_a_reader_learns_only_of_objects_that_it_may_read(
     let maps = "/api/v1/namespaces/default/configmaps";
     let secrets = "/api/v1/namespaces/default/secrets";
 
+    let binding = json!({
+        "metadata": {"name": "reader"}, "subjects": [{"kind": "User", "name": "reader"}],
+        "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "view"},
+    });
+
+    cluster
+        .must(
+            JANITOR,
+            "POST",
+            "/apis/rbac.authorization.k8s.io/v1/namespaces/default/rolebindings",
+            &binding,
+        )
+        .await?;
+
     let secret = cluster
         .must("zoe", "POST", secrets, &json!({"metadata": {"name": "key"}}))
         .await?;
@@ -525,20 +539,6 @@ async fn people_come_first_and_a_reader_learns_only_of_objects_that_it_may_read(
 
     Wait::MINUTE.block_until("the ConfigMap is collected", is_collected)?;
     ensure!(!cluster.run("history configmap/late")?.contains("zoe"));
-
-    let binding = json!({
-        "metadata": {"name": "reader"}, "subjects": [{"kind": "User", "name": "reader"}],
-        "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "view"},
-    });
-
-    cluster
-        .must(
-            JANITOR,
-            "POST",
-            "/apis/rbac.authorization.k8s.io/v1/namespaces/default/rolebindings",
-            &binding,
-        )
-        .await?;
 
     let seen = cluster
         .must("reader", "GET", &format!("{maps}/owned?history=versions"), none)

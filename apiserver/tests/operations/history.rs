@@ -269,23 +269,18 @@ fn revert(to: u64) -> String {
 #[tokio::test]
 async fn a_revert_is_an_update_by_its_user_that_holds_to_its_preview() {
     let (api, admin) = server().await;
+    let user = limited(&api, &admin, &["get", "update"]).await;
+    let reader = limited(&api, &admin, &["get"]).await;
+    let writer = limited(&api, &admin, &["update"]).await;
     let first = revision(&must(&admin, 201, "POST", MAPS, &map("one", "1")).await);
     let later = json!({"metadata": {"finalizers": ["example.com/hold"]}, "data": {"added": "x"}});
     must(&admin, 200, "PATCH", ONE, &later).await;
     let second = set(&admin, "editor", "2").await;
 
-    for verb in ["get", "update"] {
-        must(
-            &limited(&api, &admin, &[verb]).await,
-            403,
-            "POST",
-            &revert(first),
-            NONE,
-        )
-        .await;
+    for client in [&reader, &writer] {
+        must(client, 403, "POST", &revert(first), NONE).await;
     }
 
-    let user = limited(&api, &admin, &["get", "update"]).await;
     let preview = must(&user, 200, "POST", &format!("{}&dryRun=All", revert(first)), NONE).await;
     assert_eq!(column(&preview["fields"], "/to"), json!([null, "1"]));
     assert_eq!(get(&admin, ONE).await, second);

@@ -1,4 +1,4 @@
-//! Which part of the past a user may read: that of the own namespace, and as a node none.
+//! Which part of the past a user may read: that of the own namespace since the permission, and as a node none.
 
 mod claims;
 mod flood;
@@ -203,6 +203,89 @@ async fn a_tenant_cannot_read_what_an_earlier_namespace_held() {
 }
 
 #[tokio::test]
+async fn the_history_of_a_user_begins_with_the_permission() {
+    const BINDINGS: &str = "namespaces/shop/rolebindings";
+
+    let (api, admin) = server().await;
+    move_in(&api, &admin, "first").await;
+    let role = format!("{RBAC}/clusterroles/reader");
+    let rules = |resource: &str| json!([{"apiGroups": [""], "resources": [resource], "verbs": ["*"]}]);
+
+    for (name, resource) in [("reader", "configmaps"), ("widened", "pods")] {
+        let role = json!({"metadata": {"name": name}, "rules": rules(resource)});
+        must(&admin, 201, "POST", &format!("{RBAC}/clusterroles"), &role).await;
+    }
+
+    let earlier = bound(&api, &admin, BINDINGS, "earlier", "reader").await;
+    let widened = bound(&api, &admin, BINDINGS, "widened", "widened").await;
+    let at = write(&admin, "private").await;
+    let last = write(&admin, "deleted").await;
+    must(&admin, 200, "DELETE", ONE, NONE).await;
+
+    let later = bound(&api, &admin, BINDINGS, "later", "reader").await;
+    let everywhere = bound(&api, &admin, "clusterrolebindings", "everywhere", "reader").await;
+    let added = api.local(UserInfo::authenticated("added", &[]), "test");
+    let subjects =
+        json!({"subjects": [{"kind": "User", "name": "earlier"}, {"kind": "User", "name": "added"}]});
+    must(
+        &admin,
+        200,
+        "PATCH",
+        &format!("{RBAC}/{BINDINGS}/earlier"),
+        &subjects,
+    )
+    .await;
+    let wider = json!({"rules": rules("configmaps")});
+    must(
+        &admin,
+        200,
+        "PATCH",
+        &format!("{RBAC}/clusterroles/widened"),
+        &wider,
+    )
+    .await;
+    must(
+        &admin,
+        200,
+        "PATCH",
+        &role,
+        &json!({"metadata": {"labels": {"a": "b"}}}),
+    )
+    .await;
+
+    // Later changes of the binding and the role take nothing away.
+    assert_eq!(ways_to(&earlier, at, "private").await, all_ways());
+    let newcomers = [&later, &everywhere, &added, &widened];
+
+    for user in newcomers {
+        assert_eq!(ways_to(user, at, "private").await, NO_WAY);
+        must(user, 404, "POST", UNDELETE_ONE, NONE).await;
+        must(user, 404, "POST", &format!("{UNDELETE_ONE}&at=rev:{last}"), NONE).await;
+    }
+
+    let own = write(&admin, "shared").await;
+    let revert = format!("/kontiki/v1/revert?namespace=shop&resource=configmaps&name=one&to=rev:{at}");
+
+    for user in newcomers {
+        assert_eq!(ways_to(user, own, "shared").await, all_ways());
+        assert_says(
+            &must(user, 410, "POST", &revert, NONE).await,
+            "begins with your permission",
+        );
+
+        let versions = must(user, 200, "GET", &format!("{ONE}?history=versions"), NONE).await;
+        assert_eq!(column(&versions["versions"], "/change"), json!(["created"]));
+        assert!(versions["since"]["revision"].as_u64() > Some(last), "{versions}");
+    }
+
+    // Nothing has changed between this revision and the binding.
+    let newest = bound(&api, &admin, BINDINGS, "newest", "reader").await;
+    let mut watch = open(&newest, &format!("{MAPS}?watch=true&resourceVersion={own}")).await;
+    write(&admin, "next").await;
+    assert_eq!(next(&mut watch).await["type"], "MODIFIED");
+}
+
+#[tokio::test]
 async fn a_watch_may_begin_before_the_first_namespace_but_ends_with_it() {
     let (api, admin) = server().await;
     let before = revision(&must(&admin, 200, "GET", MAPS, NONE).await);
@@ -245,6 +328,10 @@ async fn an_undeleted_namespace_has_its_own_past_and_no_other() {
 #[tokio::test]
 async fn the_right_to_create_namespaces_does_not_open_their_past() {
     let (api, admin) = server().await;
+    let rules = json!([{"apiGroups": [""], "resources": ["namespaces"], "verbs": ["get", "create"]}]);
+    let role = json!({"metadata": {"name": "founder"}, "rules": rules});
+    must(&admin, 201, "POST", &format!("{RBAC}/clusterroles"), &role).await;
+    let founder = bound(&api, &admin, "clusterrolebindings", "founder", "founder").await;
 
     let empty = revision(
         &must(
@@ -259,10 +346,6 @@ async fn the_right_to_create_namespaces_does_not_open_their_past() {
 
     let at = write(&admin, "private").await;
     move_out(&admin).await;
-    let rules = json!([{"apiGroups": [""], "resources": ["namespaces"], "verbs": ["get", "create"]}]);
-    let role = json!({"metadata": {"name": "founder"}, "rules": rules});
-    must(&admin, 201, "POST", &format!("{RBAC}/clusterroles"), &role).await;
-    let founder = bound(&api, &admin, "clusterrolebindings", "founder", "founder").await;
 
     must(&founder, 403, "POST", UNDELETE_SHOP, NONE).await;
 

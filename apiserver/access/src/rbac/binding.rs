@@ -29,6 +29,24 @@ pub struct IndexedBinding {
 }
 
 impl IndexedBinding {
+    /// The namespace, which is empty for a ClusterRoleBinding, and the name.
+    pub fn location(&self) -> (&str, &str) {
+        (&self.namespace, &self.name)
+    }
+
+    /// The kind and the name of the role.
+    pub fn role(&self) -> (&str, &str) {
+        (&self.role_kind, &self.role)
+    }
+
+    /// Reads a binding of a namespace, if one of its subjects is the user.
+    pub fn of_user(object: &Tree, namespace: &str, user: &UserInfo) -> Option<IndexedBinding> {
+        let name = text(&object["metadata"], "name");
+        let binding = Self::read(object, namespace.into(), name.into());
+
+        binding.subject_of(user).map(|_| binding)
+    }
+
     /// Reads the binding with this name. Subjects that cannot match a user are left out.
     pub(super) fn read(object: &Tree, namespace: Arc<str>, name: Arc<str>) -> IndexedBinding {
         let reference = &object["roleRef"];

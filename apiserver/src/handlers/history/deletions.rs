@@ -4,12 +4,12 @@
 //! Nothing is stored for this. The requests are found in the history, as far as the user may read it.
 
 use super::automatic::{self, WriterKind};
-use super::reach::{ReadableRevisions, granted};
+use super::periods::PermissionTracer;
+use super::reach::ReadableRevisions;
 use super::{described, unreadable, writer};
 use crate::resources::catalog::DEFINITIONS;
 use crate::resources::status::ApiResult;
 use crate::state::context::RequestContext;
-use access::GrantScope;
 use access::rbac::RequestAttributes;
 use json_tree::json;
 use kinds::tree;
@@ -53,6 +53,7 @@ struct DeletionCause {
 pub(super) struct DeletionTracer<'a> {
     context: &'a RequestContext,
     reader: Option<HistoryReader>,
+    permissions: PermissionTracer,
     /// The requests that were found, each with the revision up to which it is known to apply.
     found: HashMap<ObjectInstance, (HistoryRecord, Revision)>,
     searches: usize,
@@ -63,6 +64,7 @@ impl<'a> DeletionTracer<'a> {
         Self {
             context,
             reader: None,
+            permissions: PermissionTracer::default(),
             found: HashMap::new(),
             searches: 0,
         }
@@ -339,14 +341,8 @@ impl<'a> DeletionTracer<'a> {
             .in_namespace(namespace)
             .named(name);
 
-        Ok(match granted(context, &get) {
-            Some(GrantScope::Cluster) => Some(ReadableRevisions::All),
-            Some(GrantScope::Namespace) => {
-                let reader = self.reader.get_or_insert_with(|| super::reader(context));
-                Some(ReadableRevisions::in_namespace(context, reader, namespace)?)
-            }
-            Some(GrantScope::Node | GrantScope::Relation) | None => None,
-        })
+        let reader = self.reader.get_or_insert_with(|| super::reader(context));
+        ReadableRevisions::if_granted(context, reader, &mut self.permissions, &get)
     }
 
     /// The beginning of the deletion of an object that was marked or gone at a revision.

@@ -3,12 +3,14 @@
 //! One evaluation serves all readers, and the permission for the status includes none for objects. So its findings have all
 //! that comes from the history in the list `changes`, and each response keeps what its reader could get from the history.
 
+use super::periods::held_since;
 use super::reach::granted;
 use crate::state::context::RequestContext;
 use access::GrantScope;
 use access::rbac::RequestAttributes;
 use api_objects::images;
 use api_objects::tree::{list_at_mut, remove, str_at};
+use mvcc::Revision;
 use schema::Tree;
 
 /// Removes the changes that a reader may not read from a status. The command that repairs a remaining change becomes the `fix`
@@ -46,17 +48,21 @@ pub(crate) fn may_read(context: &RequestContext, change: &Tree) -> bool {
         RequestAttributes::resource("get", group, plural).named(str_at(change, "name"))
     };
 
-    match granted(context, &attributes.in_namespace(namespace)) {
+    let attributes = attributes.in_namespace(namespace);
+    let before = Revision(change["before"].as_u64().unwrap_or(0));
+
+    let is_granted = match granted(context, &attributes) {
         Some(GrantScope::Cluster) => true,
         Some(GrantScope::Namespace) => {
             let view = context.server.store.view();
-            let before = change["before"].as_u64().unwrap_or(0);
 
             view.find("namespaces", "", namespace)
-                .is_some_and(|entry| entry.created.0 <= before)
+                .is_some_and(|entry| entry.created <= before)
         }
         Some(GrantScope::Node | GrantScope::Relation) | None => false,
-    }
+    };
+
+    is_granted && held_since(context, &attributes, before) == before
 }
 
 #[cfg(test)]

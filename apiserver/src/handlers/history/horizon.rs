@@ -1,6 +1,7 @@
 //! Applies the rules of `reach` to upstream's ways into the past: watches from an old resourceVersion, exact lists and
 //! continue tokens. These end as if the revision were compacted, so that every client lists again.
 
+use super::periods::held_since;
 use super::reach::{attributes, basis};
 use crate::state::context::RequestContext;
 use access::GrantScope;
@@ -44,8 +45,8 @@ impl HistoryLimit {
     }
 
     /// Whether the user may read the state at a revision, and the changes since.
-    pub(crate) fn includes(&self, context: &RequestContext, revision: Revision) -> bool {
-        match self {
+    pub(crate) fn includes(&self, context: &RequestContext, resource: &str, revision: Revision) -> bool {
+        let is_within = match self {
             Self::Open => true,
             Self::Namespace { key, created } => {
                 created.is_some_and(|created| created <= revision) || !was_deleted(context, key, revision)
@@ -55,7 +56,15 @@ impl HistoryLimit {
                 None => !was_deleted(context, key, revision),
             },
             Self::Closed => false,
+        };
+
+        if !is_within {
+            return false;
         }
+
+        // A client may watch from the revision of an object that is older than its permission.
+        let permitted = held_since(context, &attributes(context), revision);
+        permitted == revision || !has_changed(context, resource, revision, permitted)
     }
 
     /// Whether an open watch may send a change. It must not follow the name to the next tenant, or outlast the relation.
@@ -76,6 +85,41 @@ impl HistoryLimit {
 
 fn created(context: &RequestContext, key: &Key) -> Option<Revision> {
     context.server.store.view().entry(key).map(|entry| entry.created)
+}
+
+/// Whether an object of the request has changed after one revision and up to another. True if the store no longer knows.
+fn has_changed(context: &RequestContext, resource: &str, after: Revision, until: Revision) -> bool {
+    let Ok(mut watcher) = context
+        .server
+        .store
+        .watch(Interest::Resource(resource.into()), after)
+    else {
+        return true;
+    };
+
+    let fits = |wanted: &str, own: &str| wanted.is_empty() || wanted == own;
+
+    loop {
+        let Ok(changes) = watcher.try_next() else {
+            return true;
+        };
+
+        if changes.is_empty() {
+            return false;
+        }
+
+        for change in changes {
+            if change.revision > until {
+                return false;
+            }
+
+            let key = change.key();
+
+            if fits(&context.info.namespace, &key.namespace) && fits(&context.info.name, &key.name) {
+                return true;
+            }
+        }
+    }
 }
 
 /// Whether an object was deleted after a revision. True if the store no longer knows.

@@ -12,6 +12,7 @@ mod items;
 mod lines;
 mod moment;
 mod object;
+mod periods;
 pub(crate) mod reach;
 mod timeline;
 
@@ -130,7 +131,7 @@ fn reader(context: &RequestContext) -> HistoryReader {
     }))
 }
 
-/// Beyond its reach, a user finds no objects, as before the first namespace of a name.
+/// In an earlier namespace of the same name, a user finds no objects, as before the first one.
 pub(crate) fn view_at(
     reader: &mut HistoryReader,
     reach: &ReadableRevisions,
@@ -143,6 +144,23 @@ pub(crate) fn view_at(
     };
 
     let view = view.ok_or_else(|| expired(reader, scope.resource, reader.oldest_of(scope)))?;
+
+    if reach.precedes_permission(view.revision()) {
+        let asked = RevisionTime {
+            revision: view.revision(),
+            time_us: 0,
+        };
+
+        let RevisionTime { revision, time_us } = reach.beginning(reader, asked)?;
+
+        return Err(ApiError::Expired {
+            text: format!(
+                "your history begins with your permission, at {:.3}, revision {revision}; an administrator can read further back",
+                time(time_us)
+            ),
+            resume: None,
+        });
+    }
 
     Ok(if reach.covers(view.revision()) {
         view

@@ -62,7 +62,8 @@ pub(crate) async fn report(context: &RequestContext, kind: &Arc<ServedKind>) -> 
             )),
         }?;
 
-        report["since"] = since(reader.oldest_of(HistoryScope::of(&object.key)));
+        let oldest = reader.oldest_of(HistoryScope::of(&object.key));
+        report["since"] = since(object.reach.beginning(reader, oldest)?);
         Ok(reply::tree(200, PLAIN, &report))
     });
 

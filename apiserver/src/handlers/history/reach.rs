@@ -1,16 +1,18 @@
 //! Decides which part of the past a user may read.
 //!
-//! A permission for the whole cluster covers all of it. A RoleBinding covers the time in which its namespace has existed: an
-//! earlier namespace of the same name belonged to another tenant. A node reads no earlier version: its access
-//! follows from the pods that it runs at present, and its roles serve the network of the present.
+//! A user reads the revisions in which a present binding has granted the permission; see `periods`. A RoleBinding also covers
+//! only the time in which its namespace has existed: an earlier namespace of the same name belonged to another tenant. A node
+//! reads no earlier version: its access follows from the pods that it runs at present, and its roles serve the network of the
+//! present.
 
+use super::periods::{PermissionTracer, RevisionSet, VersionSource};
 use super::unreadable;
 use crate::resources::status::{ApiError, ApiResult};
 use crate::state::context::RequestContext;
 use access::GrantScope;
 use access::rbac::{self, RequestAttributes};
 use mvcc::{ChangeKind, Key, Revision, View};
-use raft_store::history::{HistoryReader, HistoryRecord};
+use raft_store::history::{HistoryReader, HistoryRecord, RevisionTime};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
@@ -19,10 +21,11 @@ use std::sync::Arc;
 const CONTINUES: &str = "undelete rev:";
 
 /// The revisions that a user may read.
-pub(crate) enum ReadableRevisions {
-    All,
-    /// The lifetimes of a namespace, and of the earlier ones that it continues.
-    Lifetimes(Vec<RangeInclusive<Revision>>),
+pub(crate) struct ReadableRevisions {
+    /// The lifetimes of the namespace of a RoleBinding, and of the earlier ones that it continues.
+    lifetimes: RevisionSet,
+    /// The revisions in which the user has had the permission.
+    permitted: RevisionSet,
 }
 
 /// A namespace, and the earlier ones that it continues.
@@ -45,22 +48,52 @@ impl ReadableRevisions {
         reader: &mut HistoryReader,
         attributes: &RequestAttributes,
     ) -> ApiResult<Self> {
-        match granted(context, attributes) {
-            Some(GrantScope::Cluster) => Ok(Self::All),
-            Some(GrantScope::Namespace) => Self::in_namespace(context, reader, &attributes.namespace),
-            Some(GrantScope::Node | GrantScope::Relation) | None => {
-                context.check(attributes)?;
-
-                Err(refusal(
-                    context,
-                    attributes,
-                    "a node cannot read earlier versions",
-                ))
-            }
+        if let Some(reach) = Self::if_granted(context, reader, &mut PermissionTracer::default(), attributes)?
+        {
+            return Ok(reach);
         }
+
+        context.check(attributes)?;
+        Err(refusal(
+            context,
+            attributes,
+            "a node cannot read earlier versions",
+        ))
     }
 
-    /// The reach of a RoleBinding.
+    /// `None` if the user lacks the permission, or is a node.
+    pub(super) fn if_granted(
+        context: &RequestContext,
+        reader: &mut HistoryReader,
+        tracer: &mut PermissionTracer,
+        attributes: &RequestAttributes,
+    ) -> ApiResult<Option<Self>> {
+        let is_everywhere = match granted(context, attributes) {
+            Some(GrantScope::Cluster) => true,
+            Some(GrantScope::Namespace) => false,
+            Some(GrantScope::Node | GrantScope::Relation) | None => return Ok(None),
+        };
+
+        let periods = tracer.periods(context, &mut VersionSource::History(reader), attributes);
+        let periods = periods.map_err(unreadable)?;
+        let mut lifetimes = RevisionSet::all();
+
+        if !is_everywhere || !periods.in_namespace.0.is_empty() {
+            lifetimes = Self::in_namespace(context, reader, &attributes.namespace)?.lifetimes;
+        }
+
+        let permitted = periods
+            .in_cluster
+            .union(periods.in_namespace.intersection(&lifetimes));
+
+        if is_everywhere {
+            lifetimes = RevisionSet::all();
+        }
+
+        Ok(Some(Self { lifetimes, permitted }))
+    }
+
+    /// The revisions that belong to the present namespace of a name, whoever may read them.
     pub(crate) fn in_namespace(
         context: &RequestContext,
         reader: &mut HistoryReader,
@@ -68,17 +101,41 @@ impl ReadableRevisions {
     ) -> ApiResult<Self> {
         // Read after the bindings, so that the namespace is never older than the binding that has allowed the request.
         let now = context.server.store.view();
+        let lineage = lineage(&now, reader, namespace).map_err(unreadable)?;
 
-        Ok(Self::Lifetimes(
-            lineage(&now, reader, namespace).map_err(unreadable)?.lifetimes,
-        ))
+        Ok(Self {
+            lifetimes: RevisionSet(lineage.lifetimes),
+            permitted: RevisionSet::all(),
+        })
     }
 
     pub(crate) fn covers(&self, revision: Revision) -> bool {
-        match self {
-            Self::All => true,
-            Self::Lifetimes(lifetimes) => lifetimes.iter().any(|lifetime| lifetime.contains(&revision)),
+        self.lifetimes.contains(revision) && self.permitted.contains(revision)
+    }
+
+    /// Whether only the user's permission keeps a revision out of reach.
+    pub(super) fn precedes_permission(&self, revision: Revision) -> bool {
+        self.lifetimes.contains(revision) && !self.permitted.contains(revision)
+    }
+
+    /// Where the history begins for the user, if it does so at `oldest` for an administrator.
+    pub(super) fn beginning(&self, reader: &HistoryReader, oldest: RevisionTime) -> ApiResult<RevisionTime> {
+        let mut beginning = oldest;
+
+        if !self.permitted.contains(oldest.revision)
+            && let Some(revision) = self.permitted.beginning_after(oldest.revision)
+        {
+            beginning.revision = revision;
+
+            let mut visit = |record: &HistoryRecord| {
+                beginning.time_us = record.time_us;
+                Ok(false)
+            };
+
+            reader.changes(revision, &mut visit).map_err(unreadable)?;
         }
+
+        Ok(beginning)
     }
 }
 

@@ -2,11 +2,11 @@
 //! as that permission reaches.
 
 use super::deletions::DeletionTracer;
-use super::reach::{ReadableRevisions, granted};
+use super::periods::PermissionTracer;
+use super::reach::ReadableRevisions;
 use super::{HistoryPoint, automatic, expired, hides_automatic, limit, revision_of, since, unreadable};
 use crate::resources::status::{ApiError, ApiResult};
 use crate::state::context::RequestContext;
-use access::GrantScope;
 use access::rbac::RequestAttributes;
 use json_tree::json;
 use mvcc::{Key, Revision};
@@ -70,6 +70,7 @@ fn page(context: &RequestContext, reader: &HistoryReader) -> ApiResult<Tree> {
     let mut sight = Visibility {
         context,
         reader: None,
+        permissions: PermissionTracer::default(),
         decided: HashMap::new(),
     };
 
@@ -121,8 +122,9 @@ fn page(context: &RequestContext, reader: &HistoryReader) -> ApiResult<Tree> {
 /// The changes that the user may see.
 struct Visibility<'a> {
     context: &'a RequestContext,
-    /// Reads the lifetimes of namespaces while the other reader visits the changes.
+    /// Reads the namespaces and the permissions of the past while the other reader visits the changes.
     reader: Option<HistoryReader>,
+    permissions: PermissionTracer,
     /// By resource and namespace.
     decided: HashMap<(Arc<str>, Arc<str>), Option<ReadableRevisions>>,
 }
@@ -141,14 +143,14 @@ impl Visibility<'_> {
                 let (plural, group) = resource.split_once('.').unwrap_or((resource, ""));
                 let list = RequestAttributes::resource("list", group, plural).in_namespace(namespace);
 
-                unknown.insert(match granted(context, &list) {
-                    Some(GrantScope::Cluster) => Some(ReadableRevisions::All),
-                    Some(GrantScope::Namespace) => {
-                        let reader = self.reader.get_or_insert_with(|| super::reader(context));
-                        Some(ReadableRevisions::in_namespace(context, reader, namespace)?)
-                    }
-                    Some(GrantScope::Node | GrantScope::Relation) | None => None,
-                })
+                let reader = self.reader.get_or_insert_with(|| super::reader(context));
+
+                unknown.insert(ReadableRevisions::if_granted(
+                    context,
+                    reader,
+                    &mut self.permissions,
+                    &list,
+                )?)
             }
         };
 

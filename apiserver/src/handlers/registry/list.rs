@@ -466,8 +466,11 @@ async fn view(
 
 /// The view at a revision, unless it is compacted or the user may not read that far back.
 fn old_view(context: &RequestContext, selection: &ListSelection, revision: Revision) -> Option<View> {
-    let is_allowed = history::HistoryLimit::of(context, &selection.resource).includes(context, revision)
-        && revision >= context.server.reset_at();
+    let is_allowed = history::HistoryLimit::of(context, &selection.resource).includes(
+        context,
+        &selection.resource,
+        revision,
+    ) && revision >= context.server.reset_at();
 
     is_allowed
         .then(|| context.server.store.view_at(revision).ok())

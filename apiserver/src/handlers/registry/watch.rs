@@ -209,7 +209,7 @@ async fn start(
             Revision(requested),
             context.server.reset_at(),
         ))),
-        (_, Some(requested)) if !horizon.includes(context, Revision(requested)) => {
+        (_, Some(requested)) if !horizon.includes(context, &selection.resource, Revision(requested)) => {
             let store = &context.server.store;
             let oldest = Some(store.oldest()).filter(|oldest| oldest.0 > requested);
 

@@ -432,7 +432,7 @@ impl RestoreSet {
                         return Err(reach::refusal(
                             context,
                             &list,
-                            "a RoleBinding does not cover a deleted namespace",
+                            "the permission was granted later, or by a RoleBinding, which does not cover a deleted namespace",
                         ));
                     }
                 }
@@ -587,18 +587,18 @@ impl RestoreSet {
                 continue;
             }
 
-            let may = |verb| {
-                reach::granted(
-                    context,
-                    &permission(verb, kind).in_namespace(namespace).named(name),
-                )
-            };
+            let on_claim = |verb| permission(verb, kind).in_namespace(namespace).named(name);
+            let may = |verb| reach::granted(context, &on_claim(verb)).is_some();
 
-            match may("get").filter(|_| may("create").is_some()) {
-                Some(basis) if basis == GrantScope::Cluster || self.is_at_home => self.select(context, entry)?,
-                _ => self.warnings.push(format!(
+            if may("get")
+                && may("create")
+                && ReadableRevisions::of(context, reader, &on_claim("get"))?.covers(self.revision)
+            {
+                self.select(context, entry)?;
+            } else {
+                self.warnings.push(format!(
                     "{SETS}/{set_name} gets a new, empty claim {name}, because you may not undelete that; an administrator can do so while the set is scaled to 0 and the new claim is deleted"
-                )),
+                ));
             }
         }
 
