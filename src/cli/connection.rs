@@ -472,7 +472,7 @@ pub(super) fn words<const N: usize>(flags: [(&str, Option<String>); N]) -> Comma
     all
 }
 
-fn path_word(path: &Path) -> String {
+pub(super) fn path_word(path: &Path) -> String {
     path.display().to_string()
 }
 

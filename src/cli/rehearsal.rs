@@ -15,7 +15,7 @@ use kontiki_backup::moment::RestoreTarget;
 use kontiki_backup::progress::ProgressSink;
 use kontiki_backup::reader::BackupReader;
 use kontiki_backup::restore::complete_journals;
-use kontiki_backup::selection;
+use kontiki_backup::selection::{self, ClusterRestore};
 use kontiki_cluster::rehearsal::{ClusterCopy, CopyVolumeMode, OriginalCluster};
 use kontiki_cluster::remains::{self, KnownServers};
 use kontiki_volumes::backups::RepositoryPassword;
@@ -164,19 +164,17 @@ impl BackupState {
         command::process::run(remains::need_stopped_servers(&known))
     }
 
-    /// What this state makes valid again or runs again, compared with the latest one.
-    pub(super) fn revivals(&self, progress: &ProgressReporter) -> Vec<String> {
-        let Some(keyring) = &self.keyring else {
-            return Vec::new();
-        };
+    /// This state as the original starts with it.
+    pub(super) fn restored(&self, progress: &ProgressReporter) -> Result<ClusterRestore, Failure> {
+        let keys = self.keys.as_ref().expect("--cluster requires --keys");
+        let keyring = keys.keyring()?;
 
-        let then = self.loaded.state.view();
+        let mut restore = with_progress_line(progress, |sink| {
+            selection::restored_cluster(&self.reader, self.at, &self.loaded.state, keyring, sink)
+        })?;
 
-        let revived = with_progress_line(progress, |sink| {
-            selection::revived(&self.reader, self.at, then, keyring, sink)
-        });
-
-        self.warnings.iter().cloned().chain(revived).collect()
+        restore.warnings.splice(..0, self.warnings.iter().cloned());
+        Ok(restore)
     }
 
     /// The request for the data that the volumes had in this state.

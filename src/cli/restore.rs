@@ -15,7 +15,7 @@ use json_tree::json;
 use kontiki_backup::folder::LoadedState;
 use kontiki_backup::moment::RestoreTarget;
 use kontiki_backup::restore::{RestoreReport, ServerRestoreRequest, ServerRestoreResponse};
-use kontiki_backup::selection::RestoreEffect;
+use kontiki_backup::selection::{KeptAccess, RestoreEffect};
 use kontiki_cluster::data_dir;
 use kontiki_cluster::peers::FOUNDER;
 use kontiki_cluster::rehearsal::effects;
@@ -25,6 +25,7 @@ use kontiki_volumes::operations::objects::{CLAIMS, VOLUMES};
 use kontiki_volumes::operations::restored::RestoredClusterMarker;
 
 use super::backup::{CommandOutput, directory};
+use super::connection::{path_word, words};
 use super::keys::ExportedKeys;
 use super::member::{ConnectionFlags, OutputFormat};
 use super::rehearsal::{BackupState, CopyVolumesFlag, listed};
@@ -32,6 +33,7 @@ use super::server_dir::create_server_dir;
 use super::{parts, volume};
 use report::report;
 use values::command_line;
+use values::shell::CommandLine;
 
 /// The default of `--wait-for-nodes`.
 const NODE_WAIT: SignedDuration = SignedDuration::from_mins(2);
@@ -158,6 +160,64 @@ impl RestoreArgs {
         (json, text)
     }
 
+    /// Names an object that has not gone back to a revision, with the command that takes it there.
+    fn kept_line(&self, kept: &KeptAccess, revision: u64) -> String {
+        let object = &kept.object;
+        let mut subject = object.clone();
+        let mut arguments = command_line!("{}", object);
+
+        if !kept.namespace.is_empty() {
+            arguments = command_line!("-n {} {}", kept.namespace, object);
+
+            if self.cluster {
+                subject = format!("{object} in {}", kept.namespace);
+            }
+        }
+
+        if kept.is_new {
+            let command = command_line!("kubectl delete {}{}", arguments, self.connection.kubectl_flags());
+            return format!(
+                "{subject} is newer, and stays because it controls access; to remove it, run: {command}"
+            );
+        }
+
+        let command = command_line!(
+            "kontiki restore {} --at rev:{}{}{}",
+            arguments,
+            revision,
+            self.source_flags(),
+            self.connection.flags()
+        );
+
+        let what = if object.starts_with("namespaces/") {
+            "keeps the labels that control access; to restore them"
+        } else {
+            "is not restored, because it controls access; to restore it"
+        };
+
+        format!("{subject} {what}, run: {command}")
+    }
+
+    /// The flags with which a further restore reads the same backups. A restored cluster has the keys itself.
+    fn source_flags(&self) -> CommandLine {
+        let mut keys = self.keys.as_deref();
+
+        if self.cluster {
+            keys = None;
+        }
+
+        words([
+            ("from", self.from.as_deref().map(path_word)),
+            ("keys", keys.map(path_word)),
+        ])
+    }
+
+    fn add_kept_lines(&self, restored: &mut RestoreReport) {
+        for kept in &restored.kept_access {
+            restored.warnings.push(self.kept_line(kept, restored.revision));
+        }
+    }
+
     fn namespace(&self) -> &str {
         self.namespace.as_deref().unwrap_or("default")
     }
@@ -188,7 +248,8 @@ impl RestoreArgs {
         progress: &ProgressReporter,
     ) -> Result<(), Failure> {
         let members = self.connection.members()?;
-        let restored = running::send(&members, &request, None, progress).await?.objects;
+        let mut restored = running::send(&members, &request, None, progress).await?.objects;
+        self.add_kept_lines(&mut restored);
 
         let mut lines = vec![report(&restored)];
         lines.extend(parts::text(&restored.plan));
@@ -207,9 +268,11 @@ impl RestoreArgs {
         let members = self.connection.members()?;
 
         let ServerRestoreResponse {
-            objects: restored,
+            objects: mut restored,
             data,
         } = running::send(&members, &request, Some(&session), progress).await?;
+
+        self.add_kept_lines(&mut restored);
 
         let ended = match (&self.object, restored.claims.first()) {
             (Some((_, name)), None) => Err(Failure::new(
@@ -297,12 +360,19 @@ impl RestoreArgs {
         } = source;
 
         let revision = state.view().revision().0;
-        let objects = state.view().len();
+        let restored = source.restored(progress)?;
+        let objects = restored.state.view().len();
         let volumes = BuiltInVolume::all(&source.state).count();
         let wait = self.wait_for_nodes.unwrap_or(NODE_WAIT);
         let mut warnings = effects(source.original());
         let plan = source.plan(self.volumes.then(|| source.volume_restore(wait)).as_ref())?;
-        warnings.extend(source.revivals(progress));
+        warnings.extend(
+            restored
+                .kept_access
+                .iter()
+                .map(|kept| self.kept_line(kept, revision)),
+        );
+        warnings.extend(restored.warnings);
         warnings.extend(plan.warnings.iter().cloned());
         warnings.push(SAME_CLUSTER.to_owned());
 
@@ -321,7 +391,8 @@ impl RestoreArgs {
                 // Clients may have seen the revisions of any history in the directory, and those after a later boot.
                 let seen = revisions::of_date(Timestamp::now()).max(*highest);
 
-                let first = state
+                let first = restored
+                    .state
                     .advanced(seen)
                     .create_cluster(dir, FOUNDER)
                     .map_err(|error| data_dir::explained(dir, "cannot write the restored data", &error))?;

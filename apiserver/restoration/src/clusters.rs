@@ -8,10 +8,10 @@ use json_tree::Value;
 use mvcc::{Key, StoredObject};
 
 use crate::selection::DERIVED;
-use crate::state::{ACCOUNTS, CRON_JOBS, JOBS, LEASES, NODES, PODS, SECRETS, StateAtRevision, controller};
+use crate::state::{CRON_JOBS, JOBS, LEASES, NODES, PODS, StateAtRevision, controller};
 use crate::{
     ObjectDecision, ObjectDraft, RestorationObstacle, RestorationPlan, RestorationPlanner,
-    RestorationRequest, RestorationWarning, RestoreMode, credentials, permissions, records, runs, versions,
+    RestorationRequest, RestorationWarning, RestoreMode, permissions, runs, versions,
 };
 
 /// Checks the objects of an import. Those with the decision [`ObjectDecision::Delete`] cannot be imported.
@@ -118,11 +118,10 @@ impl RestorationPlanner<'_> {
     }
 }
 
-/// What a restore of the whole cluster makes valid or runs again, compared with a later state.
+/// What a restore of the whole cluster allows or runs again, compared with a later state. `then` has its later access already.
 pub fn revived(then: StateAtRevision<'_>, later: StateAtRevision<'_>) -> Vec<RestorationWarning> {
     let is_known = |resource: &str| {
-        [ACCOUNTS, SECRETS, NODES, JOBS, CRON_JOBS, PODS].contains(&resource)
-            || permissions::concerns(resource)
+        [NODES, JOBS, CRON_JOBS, PODS].contains(&resource) || permissions::concerns(resource)
     };
 
     let resources = then
@@ -177,19 +176,9 @@ fn revival(key: &Key, restored: &Value, later: Option<&Value>) -> Option<&'stati
     let has_run = || !runs::has_finished(restored) && later.is_none_or(runs::has_finished);
 
     let (applies, text) = match &*key.resource {
-        ACCOUNTS => (
-            later.is_none(),
-            "was deleted later, and its tokens are valid again; delete it again to revoke them",
-        ),
         NODES => (
             later.is_none(),
-            "was deleted later, and its host may join again; delete it again to revoke that",
-        ),
-        SECRETS => (
-            (credentials::is_token(key, restored) && differs("data.token"))
-                || (records::is_join_token(key, restored)
-                    && later.is_none_or(|it| it["data"] != restored["data"])),
-            "has a token that was revoked later, and is valid again; delete the Secret to revoke it",
+            "was deleted later; delete it again, unless its host is to join again",
         ),
         JOBS => (has_run(), "runs again, although it has ended since"),
         CRON_JOBS => (

@@ -11,9 +11,12 @@ use crate::{ObjectDraft, RestorationObstacle, RestorationPlanner, RestorationReq
 
 const ACCOUNT_NAME: &str = "kubernetes.io/service-account.name";
 /// Annotation of a Secret with a token: the uid of its service account. The Secret is deleted if the account has another.
-const ACCOUNT_UID: &str = "kubernetes.io/service-account.uid";
+pub(crate) const ACCOUNT_UID: &str = "kubernetes.io/service-account.uid";
 /// Annotation of such a Secret that the controller puts into the token. Without it, the controller would sign the same token again.
 const TOKEN_ID: &str = "kontiki.local/token-id";
+
+pub(crate) const NEW_TOKEN: &str =
+    "gets a new token, and the earlier one stays invalid; give the new one to its users";
 
 /// The entries of such a Secret that the servers write, by the map that has them.
 const OF_TOKEN: [(&str, &str); 6] = [
@@ -39,6 +42,16 @@ pub fn forget_token(key: &Key, object: &mut Value) -> bool {
     }
 
     had_one
+}
+
+/// Makes the controller sign a token for a Secret that differs from all earlier ones.
+pub(crate) fn ask_for_token(secret: &mut Value, id: String) {
+    for (path, name) in OF_TOKEN {
+        retain(secret, path, |entry| entry != name);
+    }
+
+    remove(secret, "immutable");
+    secret["metadata"]["annotations"][TOKEN_ID] = id.into();
 }
 
 fn account(key: &Key, secret: &Value) -> Key {
@@ -149,10 +162,7 @@ impl RestorationPlanner<'_> {
 
             object["metadata"]["annotations"][TOKEN_ID] = (self.request.new_uid)().into();
 
-            self.warn(
-                key,
-                "gets a new token, and the earlier one stays invalid; give the new one to its users",
-            );
+            self.warn(key, NEW_TOKEN);
         } else if !["", str_at(object, "data.token")].contains(&str_at(earlier, "data.token")) {
             self.warn(
                 key,

@@ -12,22 +12,25 @@
 //! | `versions` | the version and the fields of a custom resource |
 //! | `owners` | the references to owners, and what becomes of the dependents of an object that goes |
 //! | `lives` | what an existing object keeps, and what a returning one forgets |
-//! | `credentials`, `permissions` | that revoked tokens stay invalid, and which permissions are announced |
+//! | `credentials`, `present_access` | that revoked tokens stay invalid, and that bindings and policies stay as they are |
+//! | `permissions` | which permissions are announced if they come back nevertheless |
 //! | `addresses` | the addresses and node ports of a Service |
 //! | `runs` | what happens to Jobs, CronJobs and pods |
 //! | `claims` | the policies that delete the data of volumes |
 //! | `dependencies`, `rollouts` | what is left to do until the application runs |
-//! | `clusters` | the same for a whole cluster, which has no present state |
+//! | `clusters`, `later_access` | the same for a whole cluster, which has no present state |
 
 mod addresses;
 mod claims;
 mod clusters;
 mod credentials;
 mod dependencies;
+mod later_access;
 mod lives;
 mod lookups;
 mod owners;
 mod permissions;
+mod present_access;
 mod records;
 mod rollouts;
 mod runs;
@@ -50,6 +53,7 @@ pub use claims::is_claim_of;
 pub use clusters::{imported, revived};
 pub use credentials::forget_token;
 pub use dependencies::missing_class;
+pub use later_access::later_access;
 pub use lives::{begin_life, continued};
 pub use records::is_of_servers;
 pub use selection::is_recreated;
@@ -102,6 +106,17 @@ pub struct RestorationPlan {
     pub warnings: Vec<RestorationWarning>,
     /// The owners outside the plan that must keep their uids until it is written.
     pub owners: BTreeSet<Key>,
+    /// What a restore does not take back. The caller knows the command that would.
+    pub kept_access: Vec<KeptAccess>,
+}
+
+/// An object that stays as it is, or absent, because it controls access. Of a namespace, only such labels stay.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct KeptAccess {
+    /// The object.
+    pub key: Key,
+    /// Whether the earlier state lacks it.
+    pub is_new: bool,
 }
 
 /// What happens to one object.

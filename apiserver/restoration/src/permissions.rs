@@ -1,5 +1,5 @@
-//! Announces the permissions that come back and the restrictions that go. They are desired state like any other, but their removal
-//! may have been a revocation.
+//! Announces the permissions that come back and the restrictions that go, as far as `present_access` lets that happen: the user has
+//! named the object, or its namespace was gone.
 
 use std::collections::BTreeSet;
 
@@ -10,40 +10,25 @@ use mvcc::Key;
 use crate::state::NAMESPACES;
 use crate::{ObjectDecision, RestorationPlanner};
 
-const BINDINGS: [&str; 2] = [
+pub(crate) const BINDINGS: [&str; 2] = [
     "rolebindings.rbac.authorization.k8s.io",
     "clusterrolebindings.rbac.authorization.k8s.io",
 ];
 
-const ROLES: [&str; 2] = [
+pub(crate) const ROLES: [&str; 2] = [
     "roles.rbac.authorization.k8s.io",
     "clusterroles.rbac.authorization.k8s.io",
 ];
 
-const POLICIES: &str = "networkpolicies.networking.k8s.io";
+pub(crate) const POLICIES: &str = "networkpolicies.networking.k8s.io";
 
-/// The resources whose objects restrict something, with what that is.
-const RESTRICTIONS: [(&str, &str); 8] = [
-    (POLICIES, "traffic"),
-    ("resourcequotas", "the use of resources"),
-    ("limitranges", "the use of resources"),
-    ("poddisruptionbudgets.policy", "evictions"),
-    (
-        "validatingadmissionpolicies.admissionregistration.k8s.io",
-        "writes",
-    ),
-    (
-        "validatingadmissionpolicybindings.admissionregistration.k8s.io",
-        "writes",
-    ),
-    (
-        "validatingwebhookconfigurations.admissionregistration.k8s.io",
-        "writes",
-    ),
-    (
-        "mutatingwebhookconfigurations.admissionregistration.k8s.io",
-        "writes",
-    ),
+pub(crate) const ADMISSION: [&str; 6] = [
+    "mutatingadmissionpolicies.admissionregistration.k8s.io",
+    "mutatingadmissionpolicybindings.admissionregistration.k8s.io",
+    "mutatingwebhookconfigurations.admissionregistration.k8s.io",
+    "validatingadmissionpolicies.admissionregistration.k8s.io",
+    "validatingadmissionpolicybindings.admissionregistration.k8s.io",
+    "validatingwebhookconfigurations.admissionregistration.k8s.io",
 ];
 
 const ENFORCE: &str = "pod-security.kubernetes.io/enforce";
@@ -73,10 +58,21 @@ impl RestorationPlanner<'_> {
 
 /// Whether [`loosening`] says anything about a resource.
 pub(crate) fn concerns(resource: &str) -> bool {
-    BINDINGS.contains(&resource)
-        || ROLES.contains(&resource)
-        || resource == NAMESPACES
-        || RESTRICTIONS.iter().any(|(name, _)| *name == resource)
+    is_rbac(resource) || resource == NAMESPACES || restricted_by(resource).is_some()
+}
+
+pub(crate) fn is_rbac(resource: &str) -> bool {
+    BINDINGS.contains(&resource) || ROLES.contains(&resource)
+}
+
+/// What the objects of a resource restrict.
+fn restricted_by(resource: &str) -> Option<&'static str> {
+    match resource {
+        POLICIES => Some("traffic"),
+        "resourcequotas" | "limitranges" => Some("the use of resources"),
+        "poddisruptionbudgets.policy" => Some("evictions"),
+        _ => ADMISSION.contains(&resource).then_some("writes"),
+    }
 }
 
 /// What the restored version of an object may allow that the later one does not.
@@ -140,7 +136,7 @@ pub(crate) fn loosening(resource: &str, restored: Option<&Value>, later: Option<
         });
     }
 
-    let (_, what) = RESTRICTIONS.iter().find(|(name, _)| *name == resource)?;
+    let what = restricted_by(resource)?;
 
     match (restored, later) {
         (None, Some(_)) => Some(format!(

@@ -62,6 +62,11 @@ pub(crate) fn is_join_token(key: &Key, object: &Value) -> bool {
         }
 }
 
+/// Whether this is the record of a shared image, which [`is_join_token`] does not tell from the other Secrets of the servers.
+pub(crate) fn is_shared_image(key: &Key) -> bool {
+    key.name.starts_with(images::SHARED)
+}
+
 /// Why no version of an object is ever written back, if that is so. The schedule of backups can be, if the user names it.
 pub(crate) fn obstacle(key: &Key, object: &Value, is_named: bool) -> Option<RestorationObstacle> {
     if is_join_token(key, object) {

@@ -99,7 +99,9 @@ impl RestorationPlanner<'_> {
             }
 
             self.keep(key);
-        } else if mode == RestoreMode::Restore && present.is_some_and(|present| self.stays(key, &present)) {
+        } else if (mode == RestoreMode::Restore && present.is_some_and(|present| self.stays(key, &present)))
+            || self.keeps_access(key)
+        {
             self.keep(key);
         } else {
             let decision = if earlier.is_some() {

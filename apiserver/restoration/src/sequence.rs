@@ -34,6 +34,7 @@ impl<'a> RestorationPlanner<'a> {
         let mut draft = self.draft(key, &earlier);
         self.confine(&mut draft);
         self.keep_token_settings(&mut draft);
+        self.keep_access_labels(&mut draft);
         self.keep_owners(&mut draft, &earlier);
         self.keep_revoked(&mut draft, &earlier);
         self.assign_addresses(&mut draft, &earlier)?;
@@ -84,6 +85,12 @@ impl<'a> RestorationPlanner<'a> {
                 texts.into_iter().for_each(|text| self.warn(&key, text));
             }
         }
+
+        // The garbage collector takes an object with its owner.
+        let decisions = &self.plan.decisions;
+        self.plan
+            .kept_access
+            .retain(|kept| decisions.get(&kept.key) != Some(&ObjectDecision::Collect));
 
         self.plan.warnings.sort_by(|one, other| one.key.cmp(&other.key));
         self.plan

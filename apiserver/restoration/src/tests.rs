@@ -1,6 +1,7 @@
 //! The rules, one table at a time. An object is written as `RESOURCE/NAME UID`, and lives in the namespace `shop` unless it has no
 //! namespace. A plan is shown with one line for each decision and each warning.
 
+mod access;
 mod definitions;
 mod identities;
 mod workloads;
@@ -196,6 +197,12 @@ impl Outcome {
 
             lines.push(format!("{verb} {}", short(&key)));
         }
+
+        lines.extend(
+            plan.kept_access
+                .iter()
+                .map(|kept| format!("lists {}", short(&kept.key))),
+        );
 
         lines.extend(
             plan.warnings

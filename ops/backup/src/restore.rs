@@ -270,6 +270,7 @@ impl<'a> ObjectRestore<'a> {
             previous_revision,
             objects: plan.effects,
             warnings: plan.warnings,
+            kept_access: plan.kept_access,
             claims: plan.claims,
             named: self.earlier.moment.named,
             is_undo: plan.is_undo,

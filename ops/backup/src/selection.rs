@@ -4,6 +4,7 @@
 //! also keeps what admission would: each object has its namespace, and each address of a Service its IPAddress.
 
 mod addresses;
+mod cluster;
 mod codec;
 mod images;
 mod sources;
@@ -25,13 +26,10 @@ use restoration::{ObjectDecision, RestorationRefusal, RestoreMode, StateAtRevisi
 use restore_plan::{DataChoice, RestoreReportRow};
 use serde::{Deserialize, Serialize};
 
+pub use self::cluster::{ClusterRestore, restored_cluster};
 pub(crate) use self::codec::KeyringCodec;
 use self::codec::RestoreEncoder;
 pub(crate) use self::sources::RestoreSources;
-use crate::folder::cluster_of;
-use crate::moment::RestoreTarget;
-use crate::progress::ProgressSink;
-use crate::reader::BackupReader;
 
 const DEFINITIONS: &str = "customresourcedefinitions.apiextensions.k8s.io";
 const NAMESPACES: &str = "namespaces";
@@ -87,12 +85,25 @@ pub enum RestoreEffect {
     Kept,
 }
 
+/// An object that a restore leaves as it is, or absent, because it controls access. Of a namespace, only such labels stay.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct KeptAccess {
+    /// Empty for an object without a namespace.
+    pub namespace: String,
+    /// `RESOURCE/NAME`.
+    pub object: String,
+    /// Whether it did not exist in the restored state.
+    pub is_new: bool,
+}
+
 /// The transaction, and its effects by `RESOURCE/NAME`.
 #[derive(Default)]
 pub(crate) struct SelectionPlan {
     pub(crate) transaction: Transaction,
     pub(crate) effects: BTreeMap<String, RestoreEffect>,
     pub(crate) warnings: Vec<String>,
+    pub(crate) kept_access: Vec<KeptAccess>,
     /// The volumes and images that need no operation.
     pub(crate) parts: Vec<RestoreReportRow>,
     /// Whether a name gets an earlier image.
@@ -120,44 +131,6 @@ pub(crate) struct RestoreStates<'a> {
 /// Decodes a stored object, and first decrypts it if necessary. Returns `None` if its key is missing or it is damaged.
 pub fn open(object: &StoredObject, keyring: Option<&Keyring>) -> Option<Value> {
     apiserver::stored::decode(object, keyring).ok()
-}
-
-/// What a restore of the whole cluster makes valid again or runs again. `reader` has loaded the state `then` for the moment `at`.
-pub fn revived(
-    reader: &BackupReader,
-    at: RestoreTarget,
-    then: &View,
-    keyring: &Keyring,
-    progress: ProgressSink<'_>,
-) -> Vec<String> {
-    let open = |object: &StoredObject| open(object, Some(keyring));
-    let mut warnings = Vec::new();
-    let mut since = "the last backup";
-
-    if at != RestoreTarget::Latest || reader.names_one() {
-        if let Ok(latest) = reader.load_latest(progress)
-            && cluster_of(latest.state.view()) == cluster_of(then)
-        {
-            let then = StateAtRevision {
-                view: then,
-                open: &open,
-            };
-            let latest = StateAtRevision {
-                view: latest.state.view(),
-                open: &open,
-            };
-
-            warnings.extend(restoration::revived(then, latest).iter().map(ToString::to_string));
-        } else {
-            since = "the restored state";
-        }
-    }
-
-    warnings.push(format!(
-        "secrets/* and other objects are as they were: tokens and permissions that were revoked after {since} are valid again, and Jobs that have ended since then run again"
-    ));
-
-    warnings
 }
 
 fn did_not_exist(what: &str) -> Failure {
@@ -281,6 +254,8 @@ impl RestoreSelection {
         plan.warnings
             .extend(rules.warnings.iter().map(ToString::to_string));
 
+        plan.kept_access = rules.kept_access.iter().map(KeptAccess::from).collect();
+
         // An object that is left out needs no volume.
         keys.retain(|key| rules.decisions.contains_key(key) || now.entry(key).is_some());
         plan.add_volumes(&keys, self.with_data, states, sources.server_history)?;
@@ -314,6 +289,16 @@ impl RestoreSelection {
         plan.transaction.origin = Some(origin.into());
 
         Ok(plan)
+    }
+}
+
+impl From<&restoration::KeptAccess> for KeptAccess {
+    fn from(kept: &restoration::KeptAccess) -> Self {
+        Self {
+            namespace: kept.key.namespace.to_string(),
+            object: shown(&kept.key),
+            is_new: kept.is_new,
+        }
     }
 }
 

@@ -62,6 +62,7 @@ mod tests {
             previous_revision: 2,
             objects: [("roles/r\x1b[2J\n  - pods/p".to_owned(), RestoreEffect::Created)].into(),
             warnings: vec!["a\rb".to_owned()],
+            kept_access: Vec::new(),
             claims: Vec::new(),
             named: None,
             undo_revision: None,

@@ -3,6 +3,7 @@
 //! `released.tar.gz` has backups that name no history, and keys that were created for them. Its cluster wrote the ConfigMaps
 //! `archived` and `abandoned`, was restored to the state between them, and wrote `restored`. Its schedule names the working directory.
 
+mod access;
 mod boot;
 mod destinations;
 mod disks;
@@ -72,6 +73,19 @@ fn the_ways_back_lead_across_a_boot() -> Result<()> {
     play(
         &Hosts::make(1)?,
         boot::the_history_and_the_backups_span_the_skipped_revisions,
+    )
+}
+
+#[test]
+fn going_back_does_not_bring_back_access() -> Result<()> {
+    if let Some(reason) = Hosts::unfit() {
+        skipped::report!("{reason}");
+        return Ok(());
+    }
+
+    play(
+        &Hosts::make(1)?,
+        access::a_namespace_and_the_cluster_keep_their_access,
     )
 }
 

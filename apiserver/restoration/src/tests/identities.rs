@@ -2,7 +2,7 @@
 
 use super::*;
 
-fn token(uid: &str, account: &str, token: &str) -> Stored {
+pub(super) fn token(uid: &str, account: &str, token: &str) -> Stored {
     let annotations =
         json!({"kubernetes.io/service-account.name": "robot", "kubernetes.io/service-account.uid": account});
 
@@ -10,7 +10,7 @@ fn token(uid: &str, account: &str, token: &str) -> Stored {
     object(&format!("secrets/robot {uid}"), tree)
 }
 
-fn system(head: &str, tree: Value) -> Stored {
+pub(super) fn system(head: &str, tree: Value) -> Stored {
     moved(object(head, tree), "kube-system")
 }
 
@@ -237,12 +237,7 @@ fn settings_from_before_an_upgrade_keep_the_tokens_of_pods_as_they_are() {
 fn a_restored_cluster_says_what_is_valid_again() {
     let finished = json!({"status": {"conditions": [{"type": "Complete", "status": "True"}]}});
 
-    let then = view(&[
-        plain("jobs/j j"),
-        token("s", "a", "leaked"),
-        plain("secrets/other o"),
-        plain("serviceaccounts/gone g"),
-    ]);
+    let then = view(&[plain("jobs/j j"), plain("nodes/gone g"), plain("secrets/other o")]);
 
     let later = view(&[object("jobs/j j", finished), plain("networkpolicies/deny d")]);
 
@@ -268,7 +263,6 @@ fn a_restored_cluster_says_what_is_valid_again() {
     .is(&[
         "warning: jobs/j in shop runs again",
         "warning: networkpolicies/deny in shop goes",
-        "warning: secrets/robot in shop …valid again",
-        "warning: serviceaccounts/gone in shop …valid again",
+        "warning: nodes/gone was deleted later",
     ]);
 }

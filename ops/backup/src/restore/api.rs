@@ -13,7 +13,7 @@ use tokio::sync::{oneshot, watch};
 
 use super::error::RestoreError;
 use crate::moment::RestoreTarget;
-use crate::selection::{RestoreEffect, RestoreSelection, RestoredClaim};
+use crate::selection::{KeptAccess, RestoreEffect, RestoreSelection, RestoredClaim};
 
 /// Length limit of an id, which becomes a part of the names of ConfigMaps.
 const ID_LENGTH_MAX: usize = 32;
@@ -85,6 +85,9 @@ pub struct RestoreReport {
     pub objects: BTreeMap<String, RestoreEffect>,
     /// What the user has to know about the result, such as data that a backup does not contain.
     pub warnings: Vec<String>,
+    /// The objects that control access, and are not restored for that reason.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub kept_access: Vec<KeptAccess>,
     /// The restored claims of built-in volumes.
     #[serde(default)]
     pub claims: Vec<RestoredClaim>,
