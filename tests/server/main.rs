@@ -19,4 +19,5 @@ mod notifications;
 mod packages;
 mod powercut;
 mod returning;
+mod rules;
 mod upgrade;
