@@ -15,6 +15,8 @@ mod health;
 mod histories;
 mod imports;
 mod joining;
+mod memory_limit;
+mod namespace_status;
 mod notifications;
 mod packages;
 mod powercut;
