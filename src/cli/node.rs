@@ -138,6 +138,11 @@ impl NodeFlags {
         kubelet.pod_pids_limit = self.pod_max_pids.unwrap_or(kubelet.pod_pids_limit);
         kubelet.seccomp_default = self.seccomp_default.unwrap_or(kubelet.seccomp_default);
 
+        // The disk of a container is that of its machine, which other programs fill.
+        if kontiki_host::node_image::is_this_host() {
+            kubelet = kubelet.on_shared_disk();
+        }
+
         NodeProfile {
             labels: self
                 .labels
