@@ -5,7 +5,7 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
 
-use tests::cluster::kubectl;
+use tests::cluster::{kontiki, kubectl};
 use tests::local::{LocalCluster, free_port};
 use tests::wait::Wait;
 
@@ -88,6 +88,23 @@ fn a_local_cluster_remembers_its_settings() {
     a_missing_image_is_explained(&local);
     let left = local.delete().expect("kontiki local delete");
     assert!(left.is_empty(), "{left:?}");
+}
+
+#[test]
+fn a_killed_command_is_finished_by_the_next_one() {
+    if let Some(reason) = LocalCluster::unfit() {
+        skipped::report!("a local cluster ({reason})");
+        return;
+    }
+
+    let mut script = Command::new("bash");
+
+    script
+        .arg("tests/scripts/interrupted.sh")
+        .arg(kontiki().expect("the program"))
+        .current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/.."));
+
+    expect(&mut script, 0);
 }
 
 /// With sudo, kubectl of the user who called it can read the kubeconfig, and no other user can.

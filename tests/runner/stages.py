@@ -258,6 +258,11 @@ NODES = Stage(
             steps=[node_tests('scenarios::streams_', KONTIKI_FULL='1')],
         ),
         Part(
+            'interrupted',
+            shows='`kontiki local` is killed before each program that it starts',
+            steps=[node_tests('local::a_killed_', KONTIKI_FULL='1')],
+        ),
+        Part(
             'certificate-renewal',
             shows="a node renews a pod's certificate, which the API allows after five minutes",
             steps=[node_tests('scenarios::containers_get_devices', KONTIKI_FULL='1')],

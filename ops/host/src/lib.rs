@@ -7,7 +7,7 @@
 //! | `role`, `files` | what an installation runs, and its files |
 //! | `containerd`, `own_runtime` | the configuration of a containerd that Kontiki starts, and its service on an installed host |
 //! | `user_namespace` | what root may not do on a host that is a container |
-//! | `node_image` | prepares a container of the node image |
+//! | `node_image`, `top_cgroup` | prepare a container for a node |
 //! | `cni_plugins` | copies the standard CNI plugins to where containerd finds them |
 //! | `check`, `connectivity`, `finding` | check a host, and the network of a cluster |
 //! | `data_disk` | waits at each start for the disk with the data directory |
@@ -27,5 +27,6 @@ pub mod node_image;
 pub mod own_runtime;
 pub mod packages;
 pub mod role;
+pub mod top_cgroup;
 pub mod upgrade;
 pub mod user_namespace;

@@ -15,23 +15,21 @@ use nix::sys::stat::{Mode, SFlag, makedev, mknod};
 use values::mountinfo;
 
 use crate::files::{RUNTIME_STATE, replace};
+use crate::top_cgroup::{CGROUPS, delegate_controllers, has_cgroup_v2};
 
 /// Only the image has this file. Other containers have their own init system, or a user who prepares them.
 const MARK: &str = "/opt/kontiki/node-image";
-const CGROUPS: &str = "/sys/fs/cgroup";
 /// The target of the image's link /etc/machine-id. It is in the volume, so a new container keeps it.
 const MACHINE_ID: &str = "/var/lib/machine-id";
 /// What the runtime expects to be empty after a boot. The rest of /run may have mounts of the user, such as /run/secrets.
 /// The last one shows that the container is prepared.
 const VOLATILE: [&str; 3] = ["/run/netns", "/run/containerd", RUNTIME_STATE];
-/// Number of attempts to empty the top cgroup. Each `docker exec` adds a process to it.
-const MOVES_MAX: usize = 100;
 /// Number of loop devices that get a file. All containers of the machine share the devices.
 const LOOP_DEVICES: u64 = 256;
 const LOOP_MAJOR: u64 = 7;
 
 /// Whether this process runs in a container of the image.
-pub(crate) fn is_this_host() -> bool {
+pub fn is_this_host() -> bool {
     Path::new(MARK).exists()
 }
 
@@ -100,47 +98,9 @@ fn enter_cgroup_namespace() -> io::Result<()> {
     Ok(())
 }
 
-fn has_cgroup_v2() -> bool {
-    Path::new(CGROUPS).join("cgroup.controllers").exists()
-}
-
 /// `own` is the content of /proc/self/cgroup.
 fn is_at_top(own: &str) -> bool {
     own.lines().any(|line| line == "0::/")
-}
-
-/// With cgroup v2, a cgroup passes its controllers on only while it has no processes of its own.
-fn delegate_controllers() -> io::Result<()> {
-    if !has_cgroup_v2() {
-        return Ok(());
-    }
-
-    let top = Path::new(CGROUPS);
-    let system = top.join("system");
-    fs::create_dir_all(&system)?;
-
-    // One write for all: the kernel would accept cpu or pids alone beside a process, and then refuse memory for ever.
-    let available = fs::read_to_string(top.join("cgroup.controllers"))?;
-    let request: Vec<String> = available
-        .split_whitespace()
-        .map(|name| format!("+{name}"))
-        .collect();
-
-    for _ in 0..MOVES_MAX {
-        for process in fs::read_to_string(top.join("cgroup.procs"))?.lines() {
-            // The process may have exited.
-            let _ = fs::write(system.join("cgroup.procs"), process);
-        }
-
-        match fs::write(top.join("cgroup.subtree_control"), request.join(" ")) {
-            Err(error) if error.kind() == io::ErrorKind::ResourceBusy => {
-                std::thread::sleep(std::time::Duration::from_millis(20));
-            }
-            result => return result,
-        }
-    }
-
-    Err(io::ErrorKind::ResourceBusy.into())
 }
 
 fn keep_machine_id() -> io::Result<()> {

@@ -31,6 +31,7 @@ use tokio_util::sync::CancellationToken;
 use crate::clusters::{STOP_MAX, existing, hosts, running_process};
 use crate::host::{API_PORT, HostProgress, done, report};
 use crate::layout::{ClusterLayout, LocalRole};
+use crate::lock::{CommandLock, release_inherited_lock};
 use crate::settings::LocalSettings;
 use crate::{cgroup, log_rotation};
 
@@ -59,7 +60,7 @@ pub struct BalancerArgs {
 ///
 /// # Errors
 /// A port is in use.
-pub fn ensure(cluster: &ClusterLayout) -> Result<(), Failure> {
+pub(crate) fn ensure(cluster: &ClusterLayout, lock: &CommandLock) -> Result<(), Failure> {
     if process(cluster).is_some() {
         return Ok(());
     }
@@ -78,7 +79,7 @@ pub fn ensure(cluster: &ClusterLayout) -> Result<(), Failure> {
     command.args(["local", "balancer", "--name", &cluster.name]);
 
     command
-        .stdin(Stdio::null())
+        .stdin(lock.inheritable()?)
         .stdout(Stdio::piped())
         .stderr(log)
         .process_group(0);
@@ -151,6 +152,7 @@ fn balance(cluster: &ClusterLayout) -> Result<(), Failure> {
     let switch = File::open(switch).step("cannot open the network namespace of the cluster")?;
     setns(&switch, CloneFlags::CLONE_NEWNET).step("cannot enter the network namespace of the cluster")?;
     std::fs::write(pid_file(cluster), std::process::id().to_string()).step("cannot write the pid file")?;
+    release_inherited_lock()?;
     done("balancer", &format!("https://127.0.0.1:{port}"));
 
     // This is the only process that runs as long as the cluster does.

@@ -4,8 +4,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use command::failure::{Failure, FailureContext};
+use kontiki_host::top_cgroup;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+
+use crate::lock::CommandLock;
 
 const ROOT: &str = "/sys/fs/cgroup";
 /// Number of attempts to kill all processes. One attempt may not be enough, because a process can start another one
@@ -35,12 +38,28 @@ fn tracking() -> PathBuf {
     if pids.exists() { pids } else { PathBuf::from(ROOT) }
 }
 
+/// Lets the pods get limits if the machine is a container without an init system, such as that of a job in CI.
+///
+/// # Errors
+/// The processes of the container cannot be moved.
+pub fn prepare_container() -> Result<(), Failure> {
+    let _lock = CommandLock::of_machine()?;
+
+    if top_cgroup::is_blocked() {
+        top_cgroup::delegate_controllers().step("cannot enable the cgroup controllers of this container")?;
+    }
+
+    Ok(())
+}
+
 /// Creates the cgroup for the daemons below `cgroup`, that of a host. A process enters it by writing its id to the returned
 /// file.
 ///
 /// # Errors
 /// The cgroup cannot be created.
 pub fn ensure(cgroup: &str) -> Result<PathBuf, Failure> {
+    // Another command may be removing the parent of all clusters.
+    let _lock = CommandLock::of_machine()?;
     let system = tracking().join(cgroup).join("system");
     std::fs::create_dir_all(&system).step("cannot create the host's cgroup")?;
     Ok(system.join("cgroup.procs"))
@@ -52,6 +71,7 @@ pub fn ensure(cgroup: &str) -> Result<PathBuf, Failure> {
 /// A process is still running.
 pub fn remove(cgroup: &str) -> Result<(), Failure> {
     kill_all(cgroup)?;
+    let _lock = CommandLock::of_machine()?;
 
     for hierarchy in hierarchies() {
         remove_tree(&hierarchy.join(cgroup));

@@ -14,6 +14,7 @@ use serde::Deserialize;
 
 use crate::init::in_mounts;
 use crate::layout::{ClusterLayout, HostLayout};
+use crate::lock::CommandLock;
 use crate::network::SWITCH_GATEWAY;
 
 /// Number of clusters with a way out at the same time. The ranges are below 169.254.169.0, which clouds use.
@@ -45,6 +46,8 @@ struct ListedInterface {
 /// # Errors
 /// `ip` or `iptables` failed.
 pub fn connect(cluster: &ClusterLayout, host: &HostLayout) -> Result<(), Failure> {
+    let _lock = CommandLock::of_machine()?;
+
     let connected = || {
         let link = match EgressLink::of(cluster)? {
             Some(link) => link,
@@ -74,25 +77,30 @@ pub fn connect(cluster: &ClusterLayout, host: &HostLayout) -> Result<(), Failure
 }
 
 /// Removes the way out. Missing parts of it are not an error.
-pub fn disconnect(cluster: &ClusterLayout, host: &HostLayout) {
+///
+/// # Errors
+/// The lock cannot be taken.
+pub fn disconnect(cluster: &ClusterLayout, host: &HostLayout) -> Result<(), Failure> {
     disconnect_host(host);
+    let _lock = CommandLock::of_machine()?;
 
     let Ok(Some(link)) = EgressLink::of(cluster) else {
-        return;
+        return Ok(());
     };
 
     for rule in link.rules() {
         let _ = run_parts(&rule.command("-D"));
     }
 
-    let _ = run(&format!("ip link del {}", link.name()));
-
-    if interfaces().is_ok_and(|left| left.is_empty())
+    if interfaces().is_ok_and(|all| all.len() == 1)
         && let Ok(before) = std::fs::read(FORWARDING_BEFORE)
     {
         let _ = std::fs::write(FORWARDING, before);
         let _ = std::fs::remove_file(FORWARDING_BEFORE);
     }
+
+    let _ = run(&format!("ip link del {}", link.name()));
+    Ok(())
 }
 
 /// Removes the way out of a host whose cluster keeps its own.
@@ -102,7 +110,7 @@ pub fn disconnect_host(host: &HostLayout) {
 }
 
 impl EgressLink {
-    /// The link of a cluster. The interface's alias names the cluster.
+    /// The link of a cluster. The interface's alias names the cluster, and is set when the link is complete.
     fn of(cluster: &ClusterLayout) -> Result<Option<Self>, Failure> {
         let switch = cluster.switch();
 
@@ -114,6 +122,9 @@ impl EgressLink {
 
     fn create(cluster: &ClusterLayout) -> Result<Self, Failure> {
         let switch = cluster.switch();
+
+        // An interrupted command may have left a link without an alias.
+        let _ = run(&format!("ip -n {switch} link del {UPLINK}"));
         let used = interfaces()?;
 
         let mut free = (1..=LINKS_MAX)
@@ -135,7 +146,6 @@ impl EgressLink {
             "ip link add {name} type veth peer name {UPLINK} netns {switch}"
         ))?;
 
-        run(&format!("ip link set {name} alias {switch}"))?;
         run(&format!("ip addr add {machine}/30 dev {name}"))?;
         run(&format!("ip link set {name} up"))?;
         run(&format!("ip -n {switch} addr add {inside}/30 dev {UPLINK}"))?;
@@ -148,6 +158,7 @@ impl EgressLink {
             "{enter} iptables -w -t nat -A POSTROUTING -o {UPLINK} -j MASQUERADE"
         ))?;
 
+        run(&format!("ip link set {name} alias {switch}"))?;
         Ok(link)
     }
 

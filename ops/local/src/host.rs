@@ -15,6 +15,7 @@ use tasks::retry::{self, Retryable as _};
 
 use crate::clusters::{hosts, running};
 use crate::layout::{HostLayout, LocalRole};
+use crate::lock::release_inherited_lock;
 use crate::plugin;
 use crate::settings::{LocalCni, LocalSettings};
 
@@ -135,8 +136,10 @@ pub async fn ready(
     Ok(())
 }
 
-/// Moves this process into the network and mount namespaces of a host. It must have a single thread.
+/// Moves this process into the network and mount namespaces of a host. It must have a single thread, and its pid file.
 pub fn enter(host: &HostLayout) -> Result<(), Failure> {
+    release_inherited_lock()?;
+
     let net = File::open(host.namespace_file()).step("cannot open the host's network namespace")?;
     let mounts = File::open(host.mounts_file()).step("cannot open the host's mount namespace")?;
     setns(&net, CloneFlags::CLONE_NEWNET).step("cannot enter the host's network namespace")?;

@@ -152,6 +152,11 @@ impl HostLayout {
         self.cluster.root.join("ns").join(&self.name)
     }
 
+    /// The file that keeps the mount namespace alive until it has its own root directory.
+    pub(crate) fn new_mounts_file(&self) -> PathBuf {
+        self.mounts_file().with_extension("new")
+    }
+
     /// The name of the host's network interface in the switch's namespace.
     pub fn port(&self) -> String {
         format!("h{}", self.number)
@@ -198,6 +203,11 @@ impl HostLayout {
     /// The file that contains the id of the kontiki process while it runs.
     pub fn pid_file(&self) -> PathBuf {
         self.dir().join("kontiki.pid")
+    }
+
+    /// The file that exists from the start of the kontiki process until a command has seen its node Ready.
+    pub(crate) fn starting_file(&self) -> PathBuf {
+        self.dir().join("starting")
     }
 
     /// The file that contains the id which the host's process 1 has on the machine.

@@ -5,12 +5,15 @@
 //! The directory of a cluster has a folder for each of its hosts. The first server exists in every cluster. The
 //! server or worker node in the process of a host is composed in `src/cli/local/host.rs`.
 //!
+//! A command may be killed at any step. Each object therefore gets its name or its mark last, and the next command builds
+//! an object without one again.
+//!
 //! Start with `start`, which creates a cluster, and with `init`, which gives a host its process 1.
 //!
 //! | Modules | Responsibility |
 //! |---|---|
 //! | `start`, `single` | create and start a cluster, and add, remove or disconnect one host |
-//! | `layout`, `settings`, `clusters`, `lookup` | the files of a cluster, and how a command finds it |
+//! | `layout`, `settings`, `directory`, `clusters`, `lookup`, `lock` | the files of a cluster, and how a command finds and locks it |
 //! | `init`, `root`, `cgroup`, `containerd` | the namespaces, mounts, cgroups and container runtime of a host |
 //! | `network`, `egress` | the network between the hosts, and their connection to the internet |
 //! | `balancer`, `published` | forward ports of this machine to the API servers and to Services |
@@ -22,6 +25,7 @@ mod cgroup;
 pub mod clusters;
 pub mod containerd;
 mod copy;
+mod directory;
 mod drain;
 mod egress;
 mod exiting;
@@ -29,6 +33,7 @@ pub mod host;
 mod images;
 mod init;
 pub mod layout;
+mod lock;
 mod log_rotation;
 mod logs;
 mod lookup;
@@ -61,6 +66,7 @@ use clusters::{
     ORDERLY_STOP_MAX, STOP_MAX, about, all, cluster, existing, hosts, need_root, running, stop_processes,
 };
 use layout::ClusterLayout;
+use lock::CommandLock;
 use settings::LocalSettings;
 
 /// Stops a cluster and deletes everything that belongs to it. A missing cluster is not an error.
@@ -70,11 +76,12 @@ use settings::LocalSettings;
 pub fn delete(name: &str, progress: &ProgressReporter) -> Result<(), Failure> {
     let cluster = cluster(name)?;
 
-    if !cluster.dir().exists() {
+    if !cluster.dir().exists() && !directory::remains(cluster.dir()).exists() {
         return Ok(());
     }
 
     need_root("it removes namespaces, mounts and cgroups")?;
+    let _lock = CommandLock::of_cluster(&cluster, progress)?;
 
     let step = progress.step("stopping");
     let hosts = hosts(&cluster);
@@ -83,12 +90,12 @@ pub fn delete(name: &str, progress: &ProgressReporter) -> Result<(), Failure> {
     cgroup::remove(&cluster.cgroup())?;
 
     for host in &hosts {
-        egress::disconnect(&cluster, host);
+        egress::disconnect(&cluster, host)?;
         network::remove_host(host);
     }
 
     network::remove_switch(&cluster);
-    std::fs::remove_dir_all(cluster.dir()).step("cannot delete the cluster's directory")?;
+    directory::remove(cluster.dir()).step("cannot delete the cluster's directory")?;
 
     step.done(&format!("cluster {name} deleted"));
     Ok(())
@@ -101,6 +108,7 @@ pub fn delete(name: &str, progress: &ProgressReporter) -> Result<(), Failure> {
 pub fn stop(name: &str, progress: &ProgressReporter) -> Result<(), Failure> {
     let cluster = existing(name)?;
     need_root("the cluster's processes belong to root")?;
+    let _lock = CommandLock::of_cluster(&cluster, progress)?;
     let hosts = hosts(&cluster);
 
     let step = progress.step("stopping");
@@ -199,9 +207,12 @@ pub fn kubeconfig(name: &str) -> Result<(), Failure> {
 /// There is no such cluster, or a port is in use.
 pub fn add_ports(name: &str, ports: &[PublishedPort], progress: &ProgressReporter) -> Result<(), Failure> {
     let cluster = existing(name)?;
+    need_root("the cluster's files belong to root")?;
+    let lock = CommandLock::of_cluster(&cluster, progress)?;
+
     let mut settings = LocalSettings::read(&cluster)?;
     settings.publish(ports);
-    publish_ports(&cluster, &settings, progress)
+    publish_ports(&cluster, &lock, &settings, progress)
 }
 
 /// Removes published ports of a cluster.
@@ -210,6 +221,8 @@ pub fn add_ports(name: &str, ports: &[PublishedPort], progress: &ProgressReporte
 /// There is no such cluster or port.
 pub fn remove_ports(name: &str, ports: &[u16], progress: &ProgressReporter) -> Result<(), Failure> {
     let cluster = existing(name)?;
+    need_root("the cluster's files belong to root")?;
+    let lock = CommandLock::of_cluster(&cluster, progress)?;
     let mut settings = LocalSettings::read(&cluster)?;
 
     if let Some(unknown) = ports
@@ -223,20 +236,20 @@ pub fn remove_ports(name: &str, ports: &[u16], progress: &ProgressReporter) -> R
     }
 
     settings.ports.retain(|known| !ports.contains(&known.port));
-    publish_ports(&cluster, &settings, progress)
+    publish_ports(&cluster, &lock, &settings, progress)
 }
 
 /// Changes the published ports, now if the cluster runs, and for its next start.
 fn publish_ports(
     cluster: &ClusterLayout,
+    lock: &CommandLock,
     wanted: &LocalSettings,
     progress: &ProgressReporter,
 ) -> Result<(), Failure> {
-    need_root("the cluster's files belong to root")?;
     let step = progress.step("published ports");
 
     if hosts(cluster).iter().any(|host| running(host).is_some()) {
-        balancer::ensure(cluster)?;
+        balancer::ensure(cluster, lock)?;
         balancer::publish::change(cluster, &wanted.ports)?;
     }
 

@@ -8,6 +8,7 @@ use std::path::Path;
 use command::failure::{Failure, FailureContext};
 use command::shell::{ip_batch, run, run_parts};
 use netproxy::model::IpFamily;
+use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CpuSet, sched_getaffinity};
 use nix::unistd::Pid;
 use values::mountinfo;
@@ -19,6 +20,8 @@ use crate::{copy, root};
 /// The address of the bridge, which clients outside the pod network use, and which leads out of the cluster.
 pub const SWITCH_GATEWAY: &str = "172.30.0.254";
 const SWITCH_IPV6: &str = "fd00:172:30::fe";
+/// The last step in the creation of a network namespace.
+const COMPLETE: &str = "link set lo up";
 
 /// Creates the namespace with the bridge if it does not exist.
 ///
@@ -27,22 +30,41 @@ const SWITCH_IPV6: &str = "fd00:172:30::fe";
 pub fn ensure_switch(cluster: &ClusterLayout) -> Result<(), Failure> {
     let switch = cluster.switch();
 
-    if Path::new("/run/netns").join(&switch).exists() {
+    if is_complete(&switch)? {
         return Ok(());
     }
 
-    run(&format!("ip netns add {switch}"))?;
+    replace_namespace(&switch)?;
     let address = format!("addr add {SWITCH_GATEWAY}/24 dev br0");
 
     ip_batch(
         &switch,
-        &[
-            "link add br0 type bridge",
-            &address,
-            "link set lo up",
-            "link set br0 up",
-        ],
+        &["link add br0 type bridge", &address, "link set br0 up", COMPLETE],
     )
+}
+
+/// Whether a network namespace exists, and its creation was not interrupted.
+fn is_complete(namespace: &str) -> Result<bool, Failure> {
+    let Ok(file) = Path::new("/run/netns").join(namespace).canonicalize() else {
+        return Ok(false);
+    };
+
+    // `ip` creates the file before it mounts the namespace there.
+    if !is_mount(&file)? {
+        return Ok(false);
+    }
+
+    let shown = run(&format!("ip -n {namespace} link show dev lo up"))?;
+    Ok(!shown.trim().is_empty())
+}
+
+/// Creates an empty network namespace, also in the place of an incomplete one.
+fn replace_namespace(namespace: &str) -> Result<(), Failure> {
+    if Path::new("/run/netns").join(namespace).exists() {
+        run(&format!("ip netns del {namespace}"))?;
+    }
+
+    run(&format!("ip netns add {namespace}")).map(drop)
 }
 
 /// Creates the directory for the files that keep mount namespaces alive.
@@ -53,12 +75,13 @@ pub fn ensure_pins(cluster: &ClusterLayout) -> Result<(), Failure> {
     let folder = cluster.dir().join("ns");
     std::fs::create_dir_all(&folder).step("cannot create the directory for namespaces")?;
 
-    if is_mount(&folder)? {
-        return Ok(());
+    let is_mounted = is_mount(&folder)?;
+    let folder = folder.to_string_lossy().into_owned();
+
+    if !is_mounted {
+        run_parts(&["mount", "--bind", &folder, &folder])?;
     }
 
-    let folder = folder.to_string_lossy().into_owned();
-    run_parts(&["mount", "--bind", &folder, &folder])?;
     run_parts(&["mount", "--make-private", &folder]).map(drop)
 }
 
@@ -85,7 +108,7 @@ pub fn ensure_host(host: &HostLayout, settings: &LocalSettings) -> Result<(), Fa
 }
 
 fn ensure_network(host: &HostLayout, settings: &LocalSettings) -> Result<(), Failure> {
-    if !host.namespace_file().exists() {
+    if !is_complete(&host.namespace())? {
         create_network(host, settings)?;
     }
 
@@ -108,12 +131,16 @@ fn create_network(host: &HostLayout, settings: &LocalSettings) -> Result<(), Fai
     let switch = host.cluster().switch();
     let net = host.namespace();
     let port = host.port();
-    run(&format!("ip netns add {net}"))?;
+
+    // The kernel removes the interfaces of a deleted namespace only later.
+    let _ = run(&format!("ip -n {switch} link del {port}"));
+    replace_namespace(&net)?;
+
     let pair = format!("link add {port} type veth peer name eth0 netns {net}");
     ip_batch(&switch, &[&pair, &format!("link set {port} master br0 up")])?;
     let address = format!("addr add {}/24 dev eth0", host.address());
     let route = format!("route add {} dev eth0", settings.services(IpFamily::V4));
-    ip_batch(&net, &["link set lo up", &address, "link set eth0 up", &route])?;
+    ip_batch(&net, &[&address, "link set eth0 up", &route])?;
     let namespace = format!("--net={}", host.namespace_file().display());
 
     // An ICMP redirect to a neighbour would use up the rate limit that the rejection by a Service without endpoints
@@ -130,8 +157,9 @@ fn create_network(host: &HostLayout, settings: &LocalSettings) -> Result<(), Fai
     run_parts(
         &set.chain(settings.iter().map(|setting| &**setting))
             .collect::<Vec<_>>(),
-    )
-    .map(drop)
+    )?;
+
+    ip_batch(&net, &[COMPLETE])
 }
 
 fn add_ipv6(host: &HostLayout, settings: &LocalSettings) -> Result<(), Failure> {
@@ -185,15 +213,31 @@ fn create_mounts(host: &HostLayout, shared: &[HostMount]) -> Result<(), Failure>
         let _ = std::fs::remove_dir_all(host.dir().join(state));
     }
 
+    // Until the script has ended, the namespace has the machine's root, in which no host may run.
+    let new = host.new_mounts_file();
     let file = host.mounts_file();
-    std::fs::write(&file, b"").step("cannot create the file of the mount namespace")?;
-    let pinned = file.to_string_lossy().into_owned();
+    unpin(&new);
+
+    for file in [&new, &file] {
+        std::fs::write(file, b"").step("cannot create the file of the mount namespace")?;
+    }
+
+    let pinned = new.to_string_lossy().into_owned();
     pin_new_mounts(&pinned)?;
 
-    root::create(host, &pinned, shared).inspect_err(|_| {
-        // The namespace still has the machine's root.
-        let _ = run_parts(&["umount", &pinned]);
-    })
+    let created = root::create(host, &pinned, shared).and_then(|()| {
+        mount(Some(&new), &file, None::<&str>, MsFlags::MS_MOVE, None::<&str>)
+            .step("cannot keep the mount namespace of the host")
+    });
+
+    unpin(&new);
+    created
+}
+
+/// Removes the file of a mount namespace. A missing one is not an error.
+fn unpin(file: &Path) {
+    while umount2(file, MntFlags::MNT_DETACH).is_ok() {}
+    let _ = std::fs::remove_file(file);
 }
 
 /// Creates a mount namespace that exists as long as it is bound to the file `pinned`.
@@ -222,9 +266,10 @@ fn pin_new_mounts(pinned: &str) -> Result<(), Failure> {
 
 /// Removes the host's namespaces. Missing ones are not an error.
 pub fn remove_host(host: &HostLayout) {
-    // Each command fails if its namespace does not exist, which is the desired state.
-    let _ = run_parts(&["umount", &host.mounts_file().to_string_lossy()]);
-    let _ = std::fs::remove_file(host.mounts_file());
+    unpin(&host.new_mounts_file());
+    unpin(&host.mounts_file());
+
+    // It fails if the namespace does not exist, which is the desired state.
     let _ = run(&format!("ip netns del {}", host.namespace()));
 }
 

@@ -18,8 +18,9 @@ use crate::clusters::{
 };
 use crate::host::API_PORT;
 use crate::layout::{AGENTS_MAX, HostLayout, LocalRole, SERVERS_MAX, WITNESSES_MAX};
-use crate::start::StartArgs;
-use crate::{caller, cgroup, drain, egress, images, init, network};
+use crate::lock::CommandLock;
+use crate::start::{StartArgs, await_hosts};
+use crate::{caller, cgroup, directory, drain, egress, images, init, network};
 
 /// How long the pods of a host may take to end.
 const DRAIN_MAX: Duration = Duration::from_secs(120);
@@ -201,7 +202,15 @@ impl FaultScope {
         }
 
         step.done(&format!("{} stopped", host.name));
-        StartArgs::again(&host.cluster().name, timeout).start(host.cluster(), &[&host], progress)?;
+
+        let cluster = host.cluster();
+        let lock = CommandLock::of_cluster(cluster, progress)?;
+        let starting = StartArgs::again(&cluster.name, timeout).launch(cluster, &lock, &[&host], progress)?;
+
+        // The node may become Ready only when another command has restarted a further server.
+        drop(lock);
+        await_hosts(starting, progress)?;
+
         if moves { drain::uncordon(&host) } else { Ok(()) }
     }
 }
@@ -247,6 +256,7 @@ pub fn connect(host: &HostArgs, is_connected: bool, progress: &ProgressReporter)
 pub fn add(name: &str, role: NewRole, timeout: u64, progress: &ProgressReporter) -> Result<(), Failure> {
     let cluster = existing(name)?;
     need_root("it creates namespaces, mounts and cgroups")?;
+    let lock = CommandLock::of_cluster(&cluster, progress)?;
     let known = hosts(&cluster);
 
     let Some(running) = known
@@ -276,7 +286,8 @@ pub fn add(name: &str, role: NewRole, timeout: u64, progress: &ProgressReporter)
             )
         })?;
 
-    StartArgs::again(name, timeout).start(&cluster, &[&host], progress)?;
+    let starting = StartArgs::again(name, timeout).launch(&cluster, &lock, &[&host], progress)?;
+    await_hosts(starting, progress)?;
 
     if !host.has_node() {
         return Ok(());
@@ -300,6 +311,7 @@ pub fn add(name: &str, role: NewRole, timeout: u64, progress: &ProgressReporter)
 pub fn remove(host: &HostArgs, progress: &ProgressReporter) -> Result<(), Failure> {
     let host = host.find()?;
     let cluster = host.cluster();
+    let _lock = CommandLock::of_cluster(cluster, progress)?;
 
     if host.name == cluster.server().name {
         return Err(Failure::new(
@@ -336,7 +348,7 @@ pub fn remove(host: &HostArgs, progress: &ProgressReporter) -> Result<(), Failur
 
     egress::disconnect_host(&host);
     network::remove_host(&host);
-    std::fs::remove_dir_all(host.dir()).step("cannot delete the host's directory")?;
+    directory::remove(&host.dir()).step("cannot delete the host's directory")?;
     step.done(&format!("{} removed", host.name));
     Ok(())
 }

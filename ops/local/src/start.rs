@@ -12,12 +12,16 @@ use command::failure::{Failure, FailureCode, FailureContext};
 use command::progress::ProgressReporter;
 use kontiki_cluster::config::cluster::ClusterSettings;
 
-use crate::clusters::{DEFAULT_NAME, about, cluster, existing, hosts, need_root, restart, running, usage};
+use crate::clusters::{
+    DEFAULT_NAME, STOP_MAX, about, cluster, existing, hosts, need_root, restart, running, stop_processes,
+    usage,
+};
 use crate::host::HostProgress;
 use crate::init::PidNamespace;
 use crate::layout::{AGENTS_MAX, ClusterLayout, HostLayout, LocalRole, SERVERS_MAX};
+use crate::lock::CommandLock;
 use crate::settings::{LocalSettings, SettingsFlags};
-use crate::{balancer, caller, cgroup, containerd, copy, egress, load, network, publish_ports};
+use crate::{balancer, caller, cgroup, containerd, copy, directory, egress, load, network, publish_ports};
 
 /// Flags of `kontiki local create`.
 #[derive(Debug, Args)]
@@ -58,8 +62,9 @@ impl CreateArgs {
     /// Root or a program is missing, or a node did not become Ready.
     pub fn run(self, progress: &ProgressReporter) -> Result<(), Failure> {
         let cluster = cluster(&self.start.name)?;
+        let lock = lock_for_start(&cluster, progress)?;
         let hosts = self.hosts(&cluster)?;
-        self.start.up(&cluster, &hosts, progress)?;
+        self.start.up(&cluster, &lock, &hosts, progress)?;
         load(&cluster, &self.images, progress)?;
         usage(&cluster)
     }
@@ -82,6 +87,7 @@ impl CreateArgs {
             );
         }
 
+        directory::check_file_system(cluster.dir())?;
         containerd::check()
     }
 
@@ -113,8 +119,9 @@ impl CreateArgs {
         write: impl FnOnce(&Path) -> Result<(), Failure>,
         progress: &ProgressReporter,
     ) -> Result<ClusterLayout, Failure> {
-        self.check_new()?;
         let cluster = cluster(&self.start.name)?;
+        let lock = lock_for_start(&cluster, progress)?;
+        self.check_new()?;
         caller::create_directory(cluster.dir()).step("cannot create the cluster's directory")?;
 
         // The settings come first, so that the pods of the copy never start without their rule.
@@ -126,7 +133,7 @@ impl CreateArgs {
                 let _ = std::fs::remove_dir_all(cluster.dir());
             })?;
 
-        self.start.up(&cluster, &self.hosts(&cluster)?, progress)?;
+        self.start.up(&cluster, &lock, &self.hosts(&cluster)?, progress)?;
         load(&cluster, &self.images, progress)?;
         Ok(cluster)
     }
@@ -186,7 +193,7 @@ impl CreateArgs {
 }
 
 /// The process of a host that has been started, with the progress that it reports.
-struct StartingHost<'a> {
+pub(crate) struct StartingHost<'a> {
     host: &'a HostLayout,
     lines: Lines<BufReader<ChildStdout>>,
 }
@@ -206,8 +213,11 @@ impl StartArgs {
     /// # Errors
     /// There is no such cluster, or as [`CreateArgs::run`].
     pub fn run(self, progress: &ProgressReporter) -> Result<(), Failure> {
+        let lock = lock_for_start(&existing(&self.name)?, progress)?;
+
+        // The command that had the lock may have deleted it.
         let cluster = existing(&self.name)?;
-        self.up(&cluster, &hosts(&cluster), progress)?;
+        self.up(&cluster, &lock, &hosts(&cluster), progress)?;
         usage(&cluster)
     }
 
@@ -215,11 +225,12 @@ impl StartArgs {
     fn up(
         &self,
         cluster: &ClusterLayout,
+        lock: &CommandLock,
         hosts: &[HostLayout],
         progress: &ProgressReporter,
     ) -> Result<(), Failure> {
-        need_root("it creates namespaces, mounts and cgroups")?;
         containerd::check()?;
+        directory::check_file_system(cluster.dir())?;
         let before = LocalSettings::read(cluster)?;
         let wanted = before.clone().with(&self.given);
 
@@ -241,8 +252,10 @@ impl StartArgs {
             }
         }
 
+        stop_interrupted(hosts)?;
+
         if let Some((host, pid)) = hosts.iter().find_map(|host| Some((host, running(host)?))) {
-            adjust(cluster, host, &before, &wanted, pid, progress)?;
+            adjust(lock, host, &before, &wanted, pid, progress)?;
         } else {
             caller::create_directory(cluster.dir()).step("cannot create the cluster's directory")?;
             wanted.write(cluster)?;
@@ -250,28 +263,36 @@ impl StartArgs {
 
         let stopped: Vec<&HostLayout> = hosts.iter().filter(|host| running(host).is_none()).collect();
 
-        self.start(cluster, &stopped, progress).inspect_err(|_| {
-            // Otherwise the next attempt would fail for the same reason, for example a port that is in use.
-            if hosts.iter().all(|host| running(host).is_none()) {
-                balancer::stop(cluster);
-                let _ = before.write(cluster);
-            }
-        })
+        let starting = self.launch(cluster, lock, &stopped, progress);
+
+        starting
+            .and_then(|starting| await_hosts(starting, progress))
+            .inspect_err(|_| {
+                // Otherwise the next attempt would fail for the same reason, for example a port that is in use.
+                if hosts.iter().all(|host| running(host).is_none()) {
+                    balancer::stop(cluster);
+                    let _ = before.write(cluster);
+                }
+            })
     }
 
     /// Starts hosts side by side. Their processes wait for each other where they have to.
     ///
     /// # Errors
-    /// A port is in use, a tool of the operating system failed, or a node did not become Ready.
-    pub fn start(
+    /// A port is in use, or a tool of the operating system failed.
+    pub(crate) fn launch<'a>(
         &self,
         cluster: &ClusterLayout,
-        hosts: &[&HostLayout],
+        lock: &CommandLock,
+        hosts: &[&'a HostLayout],
         progress: &ProgressReporter,
-    ) -> Result<(), Failure> {
+    ) -> Result<Vec<StartingHost<'a>>, Failure> {
+        cgroup::prepare_container()?;
         network::ensure_switch(cluster)?;
-        balancer::ensure(cluster)?;
-        let Some(first) = hosts.first() else { return Ok(()) };
+        balancer::ensure(cluster, lock)?;
+        let Some(first) = hosts.first() else {
+            return Ok(Vec::new());
+        };
         let step = progress.step("network");
         let settings = LocalSettings::read(cluster)?;
 
@@ -281,29 +302,24 @@ impl StartArgs {
         }
 
         network::ensure_pins(cluster)?;
-        let one_by_one = std::sync::Mutex::new(());
 
-        let prepare = |host| {
+        let prepare = |host: &'a HostLayout| {
             network::ensure_host(host, &settings)?;
             let init = PidNamespace::ensure(host)?;
 
-            {
-                // The first host that has a way out creates the one of the cluster.
-                let _turn = one_by_one.lock().expect("no panic while the lock is held");
-
-                match settings.offline {
-                    true => egress::disconnect(cluster, host),
-                    false => egress::connect(cluster, host)?,
-                }
+            if settings.offline {
+                egress::disconnect(cluster, host)?;
+            } else {
+                egress::connect(cluster, host)?;
             }
 
             Ok(StartingHost {
                 host,
-                lines: self.spawn(host, init)?,
+                lines: self.spawn(host, lock, init)?,
             })
         };
 
-        let starting: Vec<Result<StartingHost<'_>, Failure>> = std::thread::scope(|scope| {
+        let starting: Vec<Result<StartingHost<'a>, Failure>> = std::thread::scope(|scope| {
             let threads: Vec<_> = hosts.iter().map(|host| scope.spawn(|| prepare(*host))).collect();
 
             threads
@@ -330,12 +346,15 @@ impl StartArgs {
             count => format!("network: {count} hosts in separate network namespaces, {way_out}"),
         });
 
-        starting
-            .into_iter()
-            .try_for_each(|starting| followed(starting, progress))
+        Ok(starting)
     }
 
-    fn spawn(&self, host: &HostLayout, init: PidNamespace) -> Result<Lines<BufReader<ChildStdout>>, Failure> {
+    fn spawn(
+        &self,
+        host: &HostLayout,
+        lock: &CommandLock,
+        init: PidNamespace,
+    ) -> Result<Lines<BufReader<ChildStdout>>, Failure> {
         let log = std::fs::File::options()
             .create(true)
             .append(true)
@@ -360,14 +379,51 @@ impl StartArgs {
         command.args(["--timeout", &self.timeout.to_string()]);
 
         command
-            .stdin(Stdio::null())
+            .stdin(lock.inheritable()?)
             .stdout(Stdio::piped())
             .stderr(log)
             .process_group(0);
 
+        std::fs::write(host.starting_file(), "").step("cannot record the start of the host")?;
         let mut child = init.spawn(&mut command)?;
         Ok(BufReader::new(child.stdout.take().expect("a piped stdout")).lines())
     }
+}
+
+fn lock_for_start(cluster: &ClusterLayout, progress: &ProgressReporter) -> Result<CommandLock, Failure> {
+    need_root("it creates namespaces, mounts and cgroups")?;
+    CommandLock::of_cluster(cluster, progress)
+}
+
+/// Stops the hosts whose command was killed while they started. They report their progress and their pods only once.
+fn stop_interrupted(hosts: &[HostLayout]) -> Result<(), Failure> {
+    let mut interrupted = hosts.to_vec();
+    interrupted.retain(|host| host.starting_file().exists());
+    stop_processes(&interrupted, STOP_MAX);
+
+    for host in &interrupted {
+        if running(host).is_some() {
+            cgroup::kill_all(&host.cgroup())?;
+        }
+    }
+
+    Ok(())
+}
+
+/// Waits until the nodes of these hosts are Ready.
+pub(crate) fn await_hosts(
+    starting: Vec<StartingHost<'_>>,
+    progress: &ProgressReporter,
+) -> Result<(), Failure> {
+    for starting in starting {
+        let file = starting.host.starting_file();
+        followed(starting, progress)?;
+
+        // If it stays, the next `start` restarts the host.
+        let _ = std::fs::remove_file(file);
+    }
+
+    Ok(())
 }
 
 /// Shows the progress of a host until its node is Ready.
@@ -473,13 +529,14 @@ fn mounted(cluster: &ClusterLayout) -> Failure {
 
 /// Applies the given settings to a running cluster.
 fn adjust(
-    cluster: &ClusterLayout,
+    lock: &CommandLock,
     host: &HostLayout,
     settings: &LocalSettings,
     wanted: &LocalSettings,
     pid: i32,
     progress: &ProgressReporter,
 ) -> Result<(), Failure> {
+    let cluster = host.cluster();
     let fixed = settings.fixed_changes(wanted).join(" ");
 
     if !fixed.is_empty() {
@@ -499,5 +556,5 @@ fn adjust(
         return Ok(());
     }
 
-    publish_ports(cluster, wanted, progress)
+    publish_ports(cluster, lock, wanted, progress)
 }
