@@ -5,14 +5,25 @@
 use std::fs::File;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 use command::failure::{Failure, FailureCode, FailureContext as _};
 use command::output::answer;
 use json_tree::{Value, json};
 use kontiki_local::clusters::existing;
 
+/// The target of the link that serves this program as the lock. kubectl creates a plain file, and respects either.
+const LOCK_OWNER: &str = "kontiki";
+/// How long another program may keep the lock. A change takes milliseconds, so the lock is then probably left over.
+const LOCK_WAIT_MAX: Duration = Duration::from_secs(10);
+const LOCK_PAUSE: Duration = Duration::from_millis(20);
+
 /// The file with which kubectl, too, keeps other programs from changing a kubeconfig.
-struct KubeconfigLock(PathBuf);
+struct KubeconfigLock {
+    path: PathBuf,
+    /// Locked too, so that the kernel shows whether the owner of the link still runs.
+    _folder: File,
+}
 
 pub(super) fn run(name: &str) -> Result<(), Failure> {
     let source = existing(name)?.kubeconfig();
@@ -29,7 +40,7 @@ pub(super) fn run(name: &str) -> Result<(), Failure> {
         .create(&folder)
         .step(&what)?;
 
-    let _lock = KubeconfigLock::take(&path)?;
+    let _lock = KubeconfigLock::take(&path, LOCK_WAIT_MAX)?;
 
     // A link stays a link.
     let target = path.canonicalize().unwrap_or_else(|_| path.clone());
@@ -123,26 +134,77 @@ fn entry<'a>(list: &'a mut Value, name: &Value) -> &'a mut Value {
 }
 
 impl KubeconfigLock {
-    fn take(kubeconfig: &Path) -> Result<Self, Failure> {
+    fn take(kubeconfig: &Path, patience: Duration) -> Result<Self, Failure> {
         let path = kubeconfig.with_extension("lock");
+        let what = format!("cannot create {}", path.display());
+        let folder = File::open(path.parent().expect("a file in a folder")).step(&what)?;
 
-        match File::create_new(&path) {
-            Ok(_) => Ok(Self(path)),
-            Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => Err(Failure::new(
-                FailureCode::Conflict,
-                format!("another program is changing {}", kubeconfig.display()),
-            )
-            .fix(format!(
-                "try again; if no such program runs, remove {}",
-                path.display()
-            ))),
-            Err(error) => Err(error).step(&format!("cannot create {}", path.display())),
+        // A merge that was killed has left its link. On NFS, where a folder cannot be locked, that is unknown.
+        if folder.lock().is_ok() && path.read_link().is_ok_and(|owner| owner == Path::new(LOCK_OWNER)) {
+            std::fs::remove_file(&path).step(&what)?;
         }
+
+        let began = Instant::now();
+
+        while let Err(error) = std::os::unix::fs::symlink(LOCK_OWNER, &path) {
+            if error.kind() != std::io::ErrorKind::AlreadyExists {
+                return Err(error).step(&what);
+            }
+
+            if began.elapsed() >= patience {
+                let what = format!("another program is changing {}", kubeconfig.display());
+                let fix = format!("try again; if no such program runs, remove {}", path.display());
+                return Err(Failure::new(FailureCode::Conflict, what).fix(fix));
+            }
+
+            std::thread::sleep(LOCK_PAUSE);
+        }
+
+        Ok(Self {
+            path,
+            _folder: folder,
+        })
     }
 }
 
 impl Drop for KubeconfigLock {
     fn drop(&mut self) {
-        let _ = std::fs::remove_file(&self.0);
+        let _ = std::fs::remove_file(&self.path);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_lock_of_a_killed_merge_is_taken_over() {
+        let folder = tempfile::tempdir().unwrap();
+        let kubeconfig = folder.path().join("config");
+        let lock = folder.path().join("config.lock");
+
+        std::os::unix::fs::symlink(LOCK_OWNER, &lock).unwrap();
+        drop(KubeconfigLock::take(&kubeconfig, Duration::ZERO).unwrap());
+
+        File::create_new(&lock).unwrap();
+        assert!(KubeconfigLock::take(&kubeconfig, Duration::ZERO).is_err());
+        assert!(lock.is_file());
+    }
+
+    #[test]
+    fn a_merge_waits_for_another_program() {
+        let folder = tempfile::tempdir().unwrap();
+        let lock = folder.path().join("config.lock");
+        File::create_new(&lock).unwrap();
+
+        std::thread::scope(|scope| {
+            let merge =
+                scope.spawn(|| KubeconfigLock::take(&folder.path().join("config"), Duration::MAX).is_ok());
+            std::thread::sleep(LOCK_PAUSE * 2);
+            assert!(!merge.is_finished());
+
+            std::fs::remove_file(&lock).unwrap();
+            assert!(merge.join().unwrap());
+        });
     }
 }
