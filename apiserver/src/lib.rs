@@ -21,13 +21,15 @@
 //! patches and field ownership), `access` (users and permissions), `cel-k8s` (expressions) and `restoration` (objects that are
 //! brought back).
 //!
-//! Four modules serve other components: [`stored`] decrypts objects for the readers of the store,
+//! Five modules serve other components: [`credentials`] reads the records of certificates,
+//! [`stored`] decrypts objects for the readers of the store,
 //! [`signing`] parses certificate requests for the controllers, [`transfer`] converts
 //! objects for import and export, and [`untrusted`] exposes parsers to the fuzzers.
 //!
 //! Upstream: `cmd/kube-apiserver/app`, `pkg/controlplane`.
 
 mod config_files;
+pub mod credentials;
 mod filters;
 mod handlers;
 mod polling;
@@ -64,7 +66,7 @@ pub use resources::settings::{DEFAULTS as SETTINGS, NAME as SETTINGS_NAME, check
 pub use resources::status::failure as failure_status;
 pub use schema::selectors::names as label_names;
 pub use server::chain::UNDELETE_MAX;
-pub use server::{ApiServeError, ApiServer, ObjectCensus, PublishedEndpoints, proxy};
+pub use server::{ApiServeError, ApiServer, ObjectCensus, PublishedEndpoints, RecordCertificateError, proxy};
 pub use state::administration::{
     AdminOperation, AdminRequest, AdminResponse, ClusterAdministration, FailureStatus, JoinRequest,
     JoinResponse,

@@ -1,6 +1,6 @@
 //! The steps that a request takes before its handler. `server::chain` calls them in this order:
 //!
-//! 1. [`authentication`] finds the user. For the web page, [`sessions`] supplies the credential.
+//! 1. [`authentication`] finds the user. For the web page, [`sessions`] supplies the credential. [`revocation`] refuses a revoked one.
 //! 2. [`audit`] selects the audit level, and writes the events of the request.
 //! 3. [`flow_control`] queues the request until its priority level has free seats.
 //! 4. [`authorization`] provides the roles and webhooks that decide whether the user may make the request.
@@ -18,6 +18,7 @@ pub(crate) mod bodies;
 pub(crate) mod flow_control;
 pub(crate) mod metrics;
 pub(crate) mod parties;
+pub(crate) mod revocation;
 pub(crate) mod scans;
 pub(crate) mod sessions;
 pub(crate) mod traces;

@@ -1,14 +1,15 @@
 //! The sign-in to the web page. A client exchanges its credential for a code that works once, and the page exchanges the code
 //! for the token of a session. The token stands for the original credential, which is checked again with every request, so a
-//! session ends with it. A client certificate is not shown again; the session ends when it expires.
+//! session ends with it. A client certificate is not shown again; the session ends when it expires or is revoked.
 //!
 //! Codes and tokens contain their session, encrypted with a key that is derived from the key of service account tokens. Every
 //! server behind a load balancer therefore accepts them, also without a quorum.
 
+use crate::credentials::Credential;
 use crate::filters::authentication::TransportIdentity;
 use crate::filters::parties::party;
 use access::UserInfo;
-use access::authn::{self, BearerCredential};
+use access::authn::{self, BearerCredential, ClientCertificate};
 use access::seal::{AssociatedData, Keyring, OsRandom, SecureRandom as _};
 use access::tokens::ServiceAccountSigner;
 use base64::Engine as _;
@@ -84,7 +85,26 @@ pub(crate) struct WebSession {
     /// When the client certificate of the sign-in expires.
     #[serde(default)]
     expiry: Option<Timestamp>,
+    #[serde(default)]
+    certificate: Option<ClientCertificate>,
     pub(crate) may_edit: bool,
+}
+
+impl WebSession {
+    /// What ends the session when it is revoked.
+    pub(crate) fn credential(&self) -> Credential {
+        let mut certificate = self.certificate.clone();
+
+        // Upgrade from 0.5.0: its sessions do not describe their certificate, but end with the revocation of their user.
+        if certificate.is_none() && self.authorization.is_none() && self.expiry.is_some() {
+            certificate = Some(ClientCertificate {
+                user: self.user.name.clone(),
+                ..ClientCertificate::default()
+            });
+        }
+
+        Credential::new(certificate, Some(self.id.clone()))
+    }
 }
 
 /// Why a code begins no session.
@@ -109,9 +129,10 @@ impl WebSessions {
         &self,
         user: &UserInfo,
         token: Option<&str>,
-        expiry: Option<Timestamp>,
+        certificate: Option<ClientCertificate>,
         now: Timestamp,
     ) -> Option<String> {
+        let expiry = certificate.as_ref().map(|certificate| certificate.expires);
         let mut id = [0; 16];
         OsRandom.fill(&mut id);
 
@@ -121,6 +142,7 @@ impl WebSessions {
             authorization: token.map(|token| format!("Bearer {token}")),
             ends: until(now + CODE_LIFE, expiry),
             expiry,
+            certificate,
             may_edit: false,
         };
 
@@ -357,8 +379,18 @@ mod tests {
         assert!(!resumes(&token, start + SESSION_LIFE) && !resumes(&format!("{PREFIX}{}", code()), start));
         let expiry = start + SignedDuration::from_mins(1);
 
+        let certificate = ClientCertificate {
+            expires: expiry,
+            ..ClientCertificate::default()
+        };
+
         let short = first
-            .code(&UserInfo::authenticated("bob", &[]), None, Some(expiry), start)
+            .code(
+                &UserInfo::authenticated("bob", &[]),
+                None,
+                Some(certificate),
+                start,
+            )
             .unwrap();
 
         assert_eq!(refusal(&second, &short, expiry), Some(SignInError::Invalid));
@@ -387,6 +419,7 @@ mod tests {
                 authorization: None,
                 ends,
                 expiry: None,
+                certificate: None,
                 may_edit: false,
             };
 

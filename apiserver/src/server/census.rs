@@ -83,7 +83,7 @@ impl ApiServer {
 
             census.skipped = view
                 .resources()
-                .filter(|name| !listed.contains(*name))
+                .filter(|name| !listed.contains(*name) && !api_objects::credentials::is_record(name))
                 .map(ToString::to_string)
                 .collect();
 

@@ -14,12 +14,14 @@
 
 use super::costs;
 use super::dispatch::{dispatch, other_server};
+use crate::credentials::Credential;
 use crate::filters::authentication::{
     self, AuthenticatedUser, AuthenticationMethod, ConnectionInfo, RequestOrigin,
 };
 use crate::filters::bodies;
 use crate::filters::flow_control::{self, InitialSeats, RejectedRequest, SeatRequester};
 use crate::filters::parties::party;
+use crate::filters::revocation::ConnectionCredentials;
 use crate::filters::sessions::WebSession;
 use crate::filters::traces::RequestTrace;
 use crate::handlers::connect;
@@ -358,7 +360,22 @@ async fn authenticate_and_serve(
         path: &info.path,
     };
 
-    let (user, proof) = authenticate(server, &catalog, origin, credentials, now, warnings).await;
+    let (mut user, proof) = authenticate(server, &catalog, origin, credentials, now, warnings).await;
+    let connection = link.as_ref().map(|link| link.credentials.clone());
+
+    let credential = match &visit {
+        Some(visit) => Some(Arc::new(visit.credential())),
+        None => connection
+            .as_ref()
+            .and_then(|connection| connection.certificate.clone()),
+    };
+
+    if let Some(credential) = &credential
+        && let Err(refusal) = admit(server, credential, connection.as_ref(), &info, now).await
+    {
+        user = Err(refusal);
+    }
+
     drop(span);
 
     // A request that fails to authenticate is audited too, with an empty user.
@@ -398,6 +415,8 @@ async fn authenticate_and_serve(
             peer: origin.peer,
             expiry,
             proof,
+            credential,
+            connection,
         },
         user,
         fence: parts.extensions.get::<Fence>().map(|fence| Term(fence.0)),
@@ -420,6 +439,26 @@ async fn authenticate_and_serve(
     };
 
     authorize_and_serve(&mut context, kind.as_ref(), limit, parts, body, record).await
+}
+
+/// Fails if a credential is revoked. Otherwise its connection ends with a later revocation.
+async fn admit(
+    server: &ApiServerState,
+    credential: &Arc<Credential>,
+    connection: Option<&Arc<ConnectionCredentials>>,
+    info: &RequestInfo,
+    now: jiff::Timestamp,
+) -> ApiResult<()> {
+    match server.revocations.check(credential).await {
+        // A server that is cut off must still say that it lives.
+        Err(ApiError::NoLeader) if matches!(&*info.path, "/livez" | "/healthz" | "/readyz") => return Ok(()),
+        checked => checked?,
+    }
+
+    match connection {
+        Some(connection) => server.revocations.follow(credential, connection, now),
+        None => Ok(()),
+    }
 }
 
 /// Starts a trace if the server has a collector and the client asks for one.

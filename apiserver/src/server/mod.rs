@@ -6,6 +6,7 @@
 //!
 //! Upstream: `k8s.io/apiserver/pkg/server`.
 
+mod administrator;
 mod background;
 mod census;
 pub(crate) mod chain;
@@ -25,10 +26,12 @@ mod saved_states;
 mod settings;
 mod trust;
 
+pub use administrator::RecordCertificateError;
 pub use background::bootstrap::PublishedEndpoints;
 pub use census::ObjectCensus;
 
 use crate::filters::authentication::{ConnectionInfo, FrontProxyVerifier, RequestOrigin, TransportIdentity};
+use crate::filters::revocation::ConnectionCredentials;
 use crate::handlers::admission::{AdmissionPolicies, AdmissionWebhooks};
 use crate::handlers::connect::node_stream::{self, NodeStream, NodeStreamError};
 use crate::resources::clock;
@@ -37,6 +40,7 @@ use crate::state::images::ImageEndpoints;
 use crate::state::local::LoopbackClient;
 use crate::state::{ApiServerState, ClientAuthorities};
 use access::UserInfo;
+use access::authn::ClientCertificate;
 use access::credential_uses::CredentialUses;
 use access::pki::{KeyLineage, certificates};
 use axum::body::Body;
@@ -372,7 +376,13 @@ async fn converse(
     let following = trust::follow(&server, (&caller, peer), chain, &connection, trusted);
     let expiry = listener::expiry(chain).inspect(|expiry| connection.close_at(*expiry));
 
+    let certificate = caller
+        .user()
+        .and(chain.first())
+        .and_then(|leaf| ClientCertificate::parse(leaf));
+
     let link = ConnectionInfo {
+        credentials: Arc::new(ConnectionCredentials::new(&connection, certificate)),
         connection: connection.clone(),
         expiry: expiry.and_then(|expiry| expiry.try_into().ok()),
         is_server: !matches!(caller, TransportIdentity::Known(_)) && is_of_server(&server, chain),

@@ -2,12 +2,14 @@
 //!
 //! Upstream: `k8s.io/apiserver/pkg/server/dynamiccertificates`.
 
+use crate::credentials;
 use crate::filters::authentication::TransportIdentity;
 use crate::remote::FrontProxyCertificate;
 use crate::resources::clock;
 use crate::state::{ApiServerState, ClientAuthorities};
+use access::authn::ClientCertificate;
 use access::credential_uses::{CredentialUse, CredentialUses};
-use access::pki::{KeyLineage, RotationPhase, TrustedRoots, issuer_name};
+use access::pki::{KeyGeneration, KeyLineage, RotationPhase, TrustedRoots, issuer_name};
 use listener::TrackedConnection;
 use rustls::pki_types::CertificateDer;
 use std::net::IpAddr;
@@ -44,6 +46,7 @@ pub(super) fn replace(server: &ApiServerState, cluster: &KeyLineage, front_proxy
         pem,
         roots: TrustedRoots::new(&roots),
         is_rotating: cluster.phase() != RotationPhase::Single,
+        retired: cluster.former().iter().map(KeyGeneration::name).collect(),
     };
 
     server.trusted.send_replace(Some(Arc::new(trusted)));
@@ -85,19 +88,14 @@ pub(super) fn follow(
     connection: &TrackedConnection,
     mut trusted: watch::Receiver<Option<Arc<ClientAuthorities>>>,
 ) -> Option<CertificateWatch> {
-    let user = match caller {
-        TransportIdentity::FrontProxy(own) => &**own,
-        _ => caller,
-    };
-
-    let TransportIdentity::Known(user) = user else {
-        return None;
-    };
-
+    let user = caller.user()?;
     let leaf = chain.first()?;
 
-    // A node reports its certificates in its Node object.
-    let sighting = (!user.name.starts_with("system:node:")).then(|| CredentialUse {
+    // A node reports its certificates in its Node object, and a revoked certificate must not hold up a rotation.
+    let is_revoked = ClientCertificate::parse(leaf)
+        .is_some_and(|shown| credentials::is_revoked(&server.store.view(), &shown));
+
+    let sighting = (!user.name.starts_with("system:node:") && !is_revoked).then(|| CredentialUse {
         client: format!("user {} at {}", user.name, peer.to_canonical()),
         signer: issuer_name(leaf).unwrap_or_default(),
         expires: access::authn::expiry_of_certificate(leaf).unwrap_or(jiff::Timestamp::MAX),

@@ -1,10 +1,12 @@
 //! The context of one request, which all handlers share: its user, resource, options and headers.
 
+use crate::credentials::Credential;
 use crate::filters::audit::ObjectIdentity;
 use crate::filters::authentication::AuthenticationMethod;
 use crate::filters::bodies::{MemoryShare, PieceReceiver, RequestMemory, ResponseSender};
 use crate::filters::flow_control::InitialSeats;
 use crate::filters::parties::party;
+use crate::filters::revocation::ConnectionCredentials;
 use crate::filters::scans::{ScanBudget, ScanRequester};
 use crate::filters::traces::{RequestTrace, TraceSpan};
 use crate::resources::catalog::{Catalog, ConversionCache, ServedKind};
@@ -50,6 +52,10 @@ pub(crate) struct Requester {
     /// When its client certificate expires.
     pub(crate) expiry: Option<Timestamp>,
     pub(crate) proof: AuthenticationMethod,
+    /// Its session, or else its client certificate.
+    pub(crate) credential: Option<Arc<Credential>>,
+    /// `None` for requests of this process.
+    pub(crate) connection: Option<Arc<ConnectionCredentials>>,
 }
 
 /// The warnings for a response.

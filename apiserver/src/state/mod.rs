@@ -30,6 +30,7 @@ use crate::filters::bodies::BodyLimiter;
 use crate::filters::flow_control::FlowControl;
 use crate::filters::metrics::RequestMetrics;
 use crate::filters::parties::NodeStreams;
+use crate::filters::revocation::RevocationGate;
 use crate::filters::scans::ScanLimiter;
 use crate::filters::sessions::WebSessions;
 use crate::remote::{
@@ -86,6 +87,8 @@ pub(crate) struct ClientAuthorities {
     pub(crate) roots: TrustedRoots,
     /// Whether one of them is about to be retired.
     pub(crate) is_rotating: bool,
+    /// The names of those that are not trusted any more.
+    pub(crate) retired: Vec<String>,
 }
 
 /// The shared state of a server.
@@ -118,6 +121,7 @@ pub(crate) struct ApiServerState {
     pub(crate) trusted: watch::Sender<Option<Arc<ClientAuthorities>>>,
     /// The client certificates of users.
     pub(crate) sightings: CredentialUses,
+    pub(crate) revocations: RevocationGate,
     pub(crate) metrics: RequestMetrics,
     pub(crate) turns: WriterLocks,
     pub(crate) ages: RevisionAges,
@@ -182,6 +186,7 @@ impl ApiServerState {
             front_proxy: ArcSwapOption::empty(),
             trusted: watch::Sender::new(None),
             sightings: CredentialUses::default(),
+            revocations: RevocationGate::new(store.clone()),
             metrics: RequestMetrics::default(),
             turns: WriterLocks::default(),
             ages: RevisionAges::default(),

@@ -3,6 +3,7 @@
 
 mod accepting;
 mod administration;
+mod revocation;
 mod tokens;
 
 use self::administration::{FakeAdministration, join_token};

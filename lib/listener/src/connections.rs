@@ -277,11 +277,6 @@ impl TrackedConnection {
         self.0.activity.close();
     }
 
-    /// A number that no other connection of this listener has.
-    pub fn number(&self) -> u64 {
-        self.0.number
-    }
-
     /// Returns a reference that finds the connection for as long as it is open, also after an upgrade.
     pub fn downgrade(&self) -> WeakConnection {
         WeakConnection(Arc::downgrade(&self.0))

@@ -222,6 +222,7 @@ fn write_snapshot(
     let mut writer = snapshot::EtcdSnapshotWriter::new(file);
     let mut exposed = BTreeSet::<&str>::new();
     let mut entries: Vec<&Arc<Entry>> = view.entries().collect();
+    entries.retain(|entry| !api_objects::credentials::is_record(&entry.object.key.resource));
     entries.sort_by_key(|entry| entry.revision);
 
     for Entry {

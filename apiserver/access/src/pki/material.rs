@@ -147,6 +147,16 @@ impl ServerCertificates {
         })
     }
 
+    /// Stores a certificate of the administrator in the place of the one in `directory`.
+    pub fn store_admin(directory: &Path, admin: &IssuedCertificate) -> Result<(), PkiError> {
+        save(directory, "admin", admin)
+    }
+
+    /// Reads the certificate of the administrator in `directory`, and issues none.
+    pub fn stored_admin(directory: &Path) -> Result<Option<IssuedCertificate>, PkiError> {
+        load(directory, "admin")
+    }
+
     /// When the first certificate has to be renewed.
     pub fn due(&self) -> Timestamp {
         let issued = [

@@ -16,6 +16,7 @@ pub use page_client::OidcRegistration;
 pub use remotes::{AuthenticatorConfigError, ExternalAuthenticators, TokenWebhook};
 
 use crate::filters::authorization::PermissionSnapshot;
+use crate::filters::revocation::ConnectionCredentials;
 use crate::resources::catalog::Catalog;
 use crate::resources::settings::TokenSettings;
 use crate::resources::status::{ApiError, ApiResult};
@@ -76,6 +77,15 @@ impl TransportIdentity {
 
         Self::Known(Arc::new(user))
     }
+
+    /// The user that the client certificate names, also if it is that of a proxy.
+    pub(crate) fn user(&self) -> Option<&UserInfo> {
+        match self {
+            Self::Known(user) => Some(user),
+            Self::FrontProxy(own) => own.user(),
+            Self::Unknown | Self::Unreadable => None,
+        }
+    }
 }
 
 /// The origin of a request, as its transport knows it.
@@ -94,6 +104,7 @@ pub(crate) struct ConnectionInfo {
     pub(crate) expiry: Option<Timestamp>,
     /// Whether the certificate is the one that the servers of this cluster show to node agents.
     pub(crate) is_server: bool,
+    pub(crate) credentials: Arc<ConnectionCredentials>,
 }
 
 /// Access to the stored objects that a token is bound to.

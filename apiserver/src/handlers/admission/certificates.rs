@@ -145,6 +145,17 @@ fn restrict_subject(request: &PluginRequest<'_>, csr: &Tree) -> ApiResult<()> {
         return Err(refuse(request, csr, text));
     }
 
+    // Node agents accept this user without asking, so its certificate could not be revoked.
+    if verified.common_name == access::users::KUBELET_CLIENT
+        && request.context.server.store.identity().is_some()
+    {
+        let text = format!(
+            "only the servers may have a certificate for {}",
+            verified.common_name
+        );
+        return Err(refuse(request, csr, text));
+    }
+
     Ok(())
 }
 

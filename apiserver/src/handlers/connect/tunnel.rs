@@ -3,9 +3,10 @@
 //! A node has one tunnel, to the server that it uses. The other servers ask that one for a stream, with their certificate for
 //! node agents. Only certificates count here: no token, no impersonation and no role opens or uses a tunnel.
 
-use crate::filters::authentication::{ConnectionInfo, RequestOrigin, TransportIdentity};
+use crate::filters::authentication::{ConnectionInfo, RequestOrigin};
 use crate::remote::AgentConnectors;
 use crate::remote::tunnel::{AgentConnection, PATH, PROTOCOL, SOURCE, TunnelStreamError};
+use crate::resources::clock;
 use crate::resources::encoding::reply::{self, ApiResponse};
 use crate::state::ApiServerState;
 use access::{UserInfo, groups, users};
@@ -54,7 +55,7 @@ pub(crate) fn page(
 
     let header = |name: &str| parts.headers.get(name).and_then(|value| value.to_str().ok());
     let answer = |reply: ApiResponse, user: Option<UserInfo>| Some(std::future::ready((reply, user)).boxed());
-    let user = certified(&origin.caller).cloned();
+    let user = origin.caller.user().cloned();
 
     let (Some(link), Some(upgrade), Some(PROTOCOL)) = (
         parts.extensions.get::<ConnectionInfo>(),
@@ -87,6 +88,17 @@ pub(crate) fn page(
         return answer(reply::text(403, why), user);
     };
 
+    // The tunnel of a deleted Node ends with its certificate.
+    if let Some(credential) = &link.credentials.certificate {
+        let followed = server
+            .revocations
+            .follow(credential, &link.credentials, clock::now(&server.env));
+
+        if followed.is_err() || credential.is_revoked(&server.store.view()) {
+            return answer(reply::text(401, "Unauthorized"), None);
+        }
+    }
+
     let source = header(SOURCE).and_then(|source| source.parse::<IpAddr>().ok());
 
     if source.is_some() && source == origin.peer.map(|peer| peer.to_canonical()) {
@@ -96,14 +108,6 @@ pub(crate) fn page(
     let holding = hold(server.clone(), node, upgrade, link.connection.clone());
     tasks::spawn(panics::contained("request", "tunnel", holding));
     answer(upgraded(), user)
-}
-
-fn certified(caller: &TransportIdentity) -> Option<&UserInfo> {
-    match caller {
-        TransportIdentity::Known(user) => Some(user),
-        TransportIdentity::FrontProxy(own) => certified(own),
-        TransportIdentity::Unknown | TransportIdentity::Unreadable => None,
-    }
 }
 
 fn node_of(user: &UserInfo) -> Option<String> {

@@ -2,6 +2,7 @@
 //! docs/reference/endpoints.md describes them. Their requests pass through the whole chain, except those of hosts that join.
 
 pub(crate) mod administration;
+mod certificates;
 pub(crate) mod images;
 mod namespaces;
 mod search;
@@ -38,7 +39,16 @@ const OF_OBJECTS: [&str; 12] = [
 ];
 
 /// The endpoints that need the permission for their path.
-const OF_SERVER: [&str; 6] = ["status", "store", "unreadable", "usage", "clients", "trends"];
+const OF_SERVER: [&str; 8] = [
+    "certificates",
+    "revocations",
+    "status",
+    "store",
+    "unreadable",
+    "usage",
+    "clients",
+    "trends",
+];
 
 /// The name of the endpoint that a request is for.
 pub(crate) fn name(context: &RequestContext) -> Option<&str> {
@@ -80,8 +90,10 @@ pub(crate) async fn serve(context: &RequestContext, body: &mut Body) -> ApiResul
         }
         ("GET", "clients") if context.query.flag("recent") => context.server.metrics.strain(),
         ("GET", "clients") => context.server.metrics.activity.report(context.now),
+        ("GET", "certificates") => Box::pin(certificates::list(context)).await?,
+        ("POST", "revocations") => Box::pin(certificates::revoke(context)).await?,
         ("POST", "sign-in") => web::sign_in(context).await?,
-        ("PUT" | "DELETE", "session") => web::change_session(context)?,
+        ("PUT" | "DELETE", "session") => Box::pin(web::change_session(context)).await?,
         (_, name) if name.starts_with(states::PREFIX) => states::serve(context, name).await?,
         (_, name) if OF_OBJECTS.contains(&name) || OF_SERVER.contains(&name) => {
             return Err(ApiError::MethodNotAllowed);

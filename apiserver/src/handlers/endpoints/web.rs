@@ -1,7 +1,9 @@
 //! The web page at `/ui/`: its files, which are public and contain no data, and the requests that begin and change a session.
 
+use crate::credentials::Revocation;
 use crate::filters::authentication::{AuthenticationMethod, RequestOrigin, TransportIdentity};
 use crate::filters::sessions::{CODE_LIFE, SignInError, WebSession, until};
+use crate::handlers::credentials::{is_enabled, revoking};
 use crate::resources::clock;
 use crate::resources::encoding::negotiate::PLAIN;
 use crate::resources::encoding::reply::{self, ApiResponse};
@@ -20,7 +22,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long a sign-in waits until it is recorded.
+/// How long a sign-in or a sign-out waits until it is recorded.
 const RECORD_MAX: Duration = Duration::from_secs(3);
 /// The page asks here what its user may do. A review is a POST that stores nothing.
 const RULES_REVIEWS: &str = "/apis/authorization.k8s.io/v1/selfsubjectrulesreviews";
@@ -171,6 +173,8 @@ async fn begin_session(server: &Arc<ApiServerState>, parts: &Parts) -> ApiResult
             ),
         })?;
 
+    server.revocations.check(&session.credential()).await?;
+
     if server.in_contact() && tokio::time::timeout(RECORD_MAX, was_used(server, &session)).await == Ok(true) {
         return Err(ApiError::Unauthorized);
     }
@@ -236,19 +240,20 @@ pub(super) async fn sign_in(context: &RequestContext) -> ApiResult<Tree> {
 
     context.signing_key().await?;
 
-    let code = context.server.sessions.code(
-        &context.user,
-        token.as_deref(),
-        context.sender.expiry,
-        context.now,
-    );
+    let credential = context.sender.credential.as_ref();
+    let certificate = credential.and_then(|credential| credential.certificate.clone());
+
+    let code = context
+        .server
+        .sessions
+        .code(&context.user, token.as_deref(), certificate, context.now);
 
     let code = code.ok_or_else(|| ApiError::Unavailable("the server is still creating its keys".into()))?;
     let expires = until(context.now + CODE_LIFE, context.sender.expiry);
     Ok(json!({"code": code, "user": context.user.name, "expires": expires}))
 }
 
-pub(super) fn change_session(context: &RequestContext) -> ApiResult<Tree> {
+pub(super) async fn change_session(context: &RequestContext) -> ApiResult<Tree> {
     let sessions = &context.server.sessions;
     let missing = "the request has no token of a session";
 
@@ -259,7 +264,7 @@ pub(super) fn change_session(context: &RequestContext) -> ApiResult<Tree> {
         .ok_or_else(|| ApiError::BadRequest(missing.into()))?;
 
     if context.method == Method::DELETE {
-        sessions.end(&session, context.now);
+        sign_out(context, &session).await?;
         return Ok(json!({}));
     }
 
@@ -274,6 +279,32 @@ pub(crate) fn isolate_anonymous(context: &RequestContext, reply: &mut ApiRespons
         let policy = HeaderValue::from_static("sandbox allow-scripts allow-forms");
         reply.headers_mut().append(CONTENT_SECURITY_POLICY, policy);
     }
+}
+
+/// Ends a session on this server, and then on the others and for later starts.
+async fn sign_out(context: &RequestContext, session: &WebSession) -> ApiResult<()> {
+    let server = &context.server;
+    server.sessions.end(session, context.now);
+
+    if !is_enabled(server) {
+        return Ok(());
+    }
+
+    if !server.in_contact() {
+        return Err(ApiError::Unavailable(
+            "the session has ended only on this server, which has no contact with the cluster leader".into(),
+        ));
+    }
+
+    let revocation = Revocation {
+        user: session.user.name.clone(),
+        time: context.now,
+        until: Some(session.ends),
+    };
+
+    // A server that is away learns of the sign-out when it returns.
+    revoking::revoke(context, &session.id, &revocation, RECORD_MAX).await?;
+    Ok(())
 }
 
 /// Refuses everything but reads and dry runs in a session whose user has not allowed more.

@@ -1,6 +1,7 @@
 //! Reads with consistency guarantees and writes with preconditions, with store errors mapped to API errors.
 
 use super::capacity;
+use crate::handlers::credentials::{consequences, recording};
 use crate::resources::status::{ApiError, ApiResult};
 use crate::state::context::RequestContext;
 use mvcc::{CommandOutcome, Entry, Precondition, Revision, Transaction, View, WriteOperation};
@@ -72,9 +73,12 @@ pub(crate) enum ProposalOutcome {
 /// Proposes a transaction with the fence of the request. A request that is part of a larger transaction only stages its writes.
 pub(crate) async fn propose(
     context: &RequestContext,
-    preconditions: Vec<Precondition>,
-    operations: Vec<WriteOperation>,
+    mut preconditions: Vec<Precondition>,
+    mut operations: Vec<WriteOperation>,
 ) -> ApiResult<ProposalOutcome> {
+    let own_preconditions = preconditions.len();
+    let mut records = 0;
+
     let outcome = match &context.staging {
         Some(staging) => Ok(staging.stage(Transaction {
             preconditions,
@@ -91,6 +95,12 @@ pub(crate) async fn propose(
                 activity.written(&requested.key().resource, &origin.client);
             }
 
+            // The records come last, so that the revision before a requested change is not inside its transaction.
+            let added = consequences::of(context, &operations)?;
+            records = added.operations.len();
+            preconditions.extend(added.preconditions);
+            operations.extend(added.operations);
+
             let _span = context.span("replicate");
 
             let transaction = Transaction {
@@ -105,7 +115,26 @@ pub(crate) async fn propose(
     };
 
     match outcome {
-        Ok(CommandOutcome::Applied { entries, last, .. }) => Ok(ProposalOutcome::Applied(entries, last)),
+        Ok(CommandOutcome::Applied {
+            mut entries, last, ..
+        }) => {
+            entries.truncate(entries.len() - records);
+
+            if context.staging.is_none() {
+                recording::note_writes(context, &entries);
+            }
+
+            Ok(ProposalOutcome::Applied(
+                entries,
+                Revision(last.0 - records as u64),
+            ))
+        }
+        // Only a revocation of the sender fails one of the added preconditions.
+        Ok(CommandOutcome::Refused { precondition, .. })
+            if (own_preconditions..mvcc::REFUSED_BY_LEVEL).contains(&precondition) =>
+        {
+            Err(ApiError::Unauthorized)
+        }
         Ok(CommandOutcome::Refused { precondition, .. }) => refusal(context, precondition),
         Err(error @ ProposeError::TooLarge { .. }) => {
             Err(ApiError::TooLarge(format!("Request entity too large: {error}")))

@@ -13,7 +13,11 @@ use crate::resources::status::{ApiError, ApiResult};
 use crate::resources::storage::codec::ResponseContent;
 use crate::state::context::RequestContext;
 use crate::state::record::token_use;
+use access::authn::ClientCertificate;
 use access::rbac;
+use api_objects::credentials::REVIEWED_CERTIFICATE;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use json_tree::{Value, json};
 use kinds::{tree, write};
@@ -78,8 +82,43 @@ pub(crate) async fn serve(
     )
     .await?;
 
-    answer(context, kind, &mut review).await;
+    match refusal_of_certificate(context, kind, &review).await? {
+        Some(status) => review["status"] = status,
+        None => answer(context, kind, &mut review).await,
+    }
+
     context.show(kind, accepted, 201, ResponseContent::Tree(&review))
+}
+
+/// The status for the review of a node agent whose client has shown a revoked certificate.
+async fn refusal_of_certificate(
+    context: &RequestContext,
+    kind: &ServedKind,
+    review: &Tree,
+) -> ApiResult<Option<Tree>> {
+    let Some(encoded) = review["spec"]["extra"][REVIEWED_CERTIFICATE][0].as_str() else {
+        return Ok(None);
+    };
+
+    // Every user may ask about the own permissions, and must not make revocations wait for nodes.
+    if kind.resource.plural != "subjectaccessreviews" {
+        return Ok(None);
+    }
+
+    let der = STANDARD.decode(encoded).unwrap_or_default();
+
+    let reviewed = match ClientCertificate::parse(&der) {
+        Some(certificate) => context.server.revocations.review(certificate).await,
+        None => Err(ApiError::Unauthorized),
+    };
+
+    match reviewed {
+        Ok(()) => Ok(None),
+        Err(ApiError::Unauthorized) => Ok(Some(
+            json!({"allowed": false, "denied": true, "reason": "the certificate is revoked"}),
+        )),
+        Err(error) => Err(error),
+    }
 }
 
 async fn answer(context: &RequestContext, kind: &ServedKind, review: &mut Tree) {

@@ -9,6 +9,7 @@ use super::propose::linearizable;
 use crate::handlers::admission::{
     self, AdmissionEffects, AdmissionOperation, PluginRequest, WriteAttributes,
 };
+use crate::handlers::credentials::recording;
 use crate::resources::catalog::ServedKind;
 use crate::resources::clock;
 use crate::resources::encoding::render;
@@ -104,6 +105,12 @@ pub(super) async fn create(
         let algorithm = tokens.algorithm_for(&grant.claims);
         key.sign_with(algorithm, &grant.claims)
     };
+
+    if !options.dry_run
+        && let Some(entry) = view.find("serviceaccounts", namespace, name)
+    {
+        recording::note_grant(context, &entry.object, Some(grant.expiration));
+    }
 
     wanted["status"] = json!({"token": token, "expirationTimestamp": grant.expiration.to_string()});
     let body = render_answer(&wanted, accepted)?;

@@ -17,6 +17,7 @@ mod objects;
 mod repair;
 pub(crate) mod reseal;
 mod resets;
+mod revocations;
 mod settings;
 mod standalone;
 mod trends;
@@ -49,6 +50,9 @@ pub(crate) fn start(server: &Arc<ApiServerState>) {
     spawn(server, "flow-objects", flow_objects::run);
     spawn(server, "address-repair", repair::run);
     spawn(server, "journals", journals::run);
+    spawn(server, "revocations", revocations::follow);
+    spawn(server, "revocation-lease", revocations::keep_lease);
+    spawn(server, "certificate-records", revocations::keep_records);
     spawn(server, "resets", resets::run);
     spawn(server, "audit-webhook", send_audit);
 

@@ -105,7 +105,7 @@ impl<'a> CopyPlan<'a> {
         for entry in original.view.entries() {
             let key = &entry.object.key;
 
-            if OF_HOSTS.contains(&&*key.resource) {
+            if OF_HOSTS.contains(&&*key.resource) || api_objects::credentials::is_record(&key.resource) {
                 plan.edits.insert(key.clone(), None);
             } else if entry.object.sealing.is_some() && original.keyring.is_none() {
                 *unreadable.entry(&key.resource).or_default() += 1;
