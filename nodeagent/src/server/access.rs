@@ -167,8 +167,11 @@ impl DelegatedAuth {
 
                     let allowed = answer["status"]["allowed"] == true;
 
-                    self.decisions
-                        .keep(key, allowed, if allowed { ALLOWED_KEPT } else { DENIED_KEPT });
+                    // A certificate can be revoked at any time.
+                    if !who.has_certificate() {
+                        self.decisions
+                            .keep(key, allowed, if allowed { ALLOWED_KEPT } else { DENIED_KEPT });
+                    }
 
                     allowed
                 }

@@ -1,5 +1,8 @@
 //! The identity of a client.
 
+use api_objects::credentials::REVIEWED_CERTIFICATE;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use json_tree::{Value, json};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
@@ -17,7 +20,7 @@ pub struct AuthenticatedClient {
     pub name: String,
     /// The organizations, or the groups of the token's owner.
     pub groups: Vec<String>,
-    /// What else the API server knows about the owner of a token; `null` for certificates.
+    /// What else the API server knows about the owner of a token, or the certificate for the API server to check.
     more: Value,
 }
 
@@ -38,7 +41,7 @@ impl AuthenticatedClient {
         Some(AuthenticatedClient {
             name,
             groups: groups.collect(),
-            more: Value::Null,
+            more: json!({ "extra": { REVIEWED_CERTIFICATE: [STANDARD.encode(der)] } }),
         })
     }
 
@@ -79,8 +82,13 @@ impl AuthenticatedClient {
         self.name == API_SERVER
     }
 
-    /// Whether the client may use every path: the API server and cluster administrators.
+    /// Whether the client has shown a certificate, which the cluster can revoke at any time.
+    pub(crate) fn has_certificate(&self) -> bool {
+        !self.more["extra"][REVIEWED_CERTIFICATE].is_null()
+    }
+
+    /// Whether the client may use every path without a review: the API server, and cluster administrators with a token.
     pub(crate) fn has_full_access(&self) -> bool {
-        self.is_server() || self.groups.iter().any(|group| group == MASTERS)
+        self.is_server() || (!self.has_certificate() && self.groups.iter().any(|group| group == MASTERS))
     }
 }

@@ -20,6 +20,7 @@ use tower::Service;
 
 use super::extract::RunningAgent;
 use super::identity::AuthenticatedClient;
+use super::revocation::ReviewedConnection;
 use super::router;
 use crate::context::AgentContext;
 use crate::pod_table::PodTable;
@@ -238,8 +239,10 @@ async fn serve(
     };
 
     let own = connection.clone();
+    let reviewed = ReviewedConnection::new(&connection);
 
-    let answer = move |request| {
+    let answer = move |mut request: Request<Incoming>| {
+        request.extensions_mut().insert(reviewed.clone());
         let answering = answer(router.clone(), identity.clone(), request);
         let connection = own.clone();
 

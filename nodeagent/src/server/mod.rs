@@ -24,6 +24,7 @@ pub(crate) mod pods_api;
 mod portforward;
 pub mod query;
 mod reply;
+mod revocation;
 mod router;
 mod run;
 pub mod spdy;

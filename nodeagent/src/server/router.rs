@@ -17,6 +17,7 @@ use super::access::{self, DelegatedAuth};
 use super::extract::RunningAgent;
 use super::identity::AuthenticatedClient;
 use super::reply::{self, HttpRefusal};
+use super::revocation::{GrantedReview, ReviewedConnection};
 use super::{blobs, checkpoint, configz, exec, journal, logs, orders, portforward, run, stats};
 use crate::AgentMetrics;
 
@@ -89,6 +90,8 @@ async fn authorize(State(access): State<Arc<DelegatedAuth>>, mut request: Reques
     let verb = access::verb(request.method());
     let names = access::subresources(request.uri().path());
 
+    let sent = tokio::time::Instant::now();
+
     let allowed = identity.has_full_access() || {
         match access.allows(&identity, verb, &names).await {
             Ok(allowed) => allowed,
@@ -114,6 +117,20 @@ async fn authorize(State(access): State<Arc<DelegatedAuth>>, mut request: Reques
             format!("Forbidden (user={name}, verb={verb}, resource=nodes, subresource(s)=[{names}])");
 
         return HttpRefusal::new(StatusCode::FORBIDDEN, message).into_response();
+    }
+
+    if identity.has_certificate()
+        && !identity.is_server()
+        && let Some(connection) = request.extensions().get::<ReviewedConnection>()
+    {
+        let review = GrantedReview {
+            client: identity,
+            verb,
+            subresources: names,
+            sent,
+        };
+
+        connection.follow(access, review);
     }
 
     // Handlers and the container runtime do not need the token.
