@@ -110,6 +110,30 @@ fn text(
         lines.push(String::new());
     }
 
+    if !rotation.issued.is_empty() {
+        lines.push(
+            "signed by the new CA; end those that you do not know with `kontiki kubeconfig revoke ID`:"
+                .to_owned(),
+        );
+
+        for record in &rotation.issued {
+            let certificate = &record.certificate;
+            let requester = record
+                .issuance
+                .as_ref()
+                .and_then(|issuance| issuance.requester.as_deref());
+
+            lines.push(safe(&format!(
+                "  {} of {}, requested by {}",
+                certificate.id,
+                certificate.user,
+                requester.unwrap_or_default()
+            )));
+        }
+
+        lines.push(String::new());
+    }
+
     match rotation.phase {
         RotationPhase::Single if matches!(action, RotationAction::Finish | RotationAction::Force) => {
             lines.push(format!("only this {noun} is trusted"));

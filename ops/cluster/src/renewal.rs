@@ -1,17 +1,19 @@
 //! Renews the certificates of a server while it runs. Open connections keep the old ones; new connections get the new ones.
 //!
 //! The files in the folder `pki` of the data directory are the truth. `kontiki cert rotate` writes the file `rotate` there,
-//! and certificates that are older are renewed too.
+//! and certificates that are older are renewed too. A certificate of the administrator that is revoked is replaced at once.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use access::authn::ClientCertificate;
 use access::pki::{
     CertificateNames, Kubeconfig, PeerCertificates, RenewableCertificate, ServerCertificates, any_rotated,
     kubeconfig, kubeconfig_cluster_name,
 };
+use apiserver::ApiServer;
 use command::failure::{Failure, FailureCode, FailureContext};
 use command::private_file::write_private;
 use jiff::Timestamp;
@@ -23,6 +25,8 @@ use crate::succession::KeyConsumers;
 
 /// Interval between two checks. Sleeping until the next renewal would miss changes of the clock.
 const CHECK_EVERY: Duration = Duration::from_secs(10);
+/// Pause after the certificate of the administrator could not be replaced.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// The certificates that are in use, and what they are issued for.
 pub struct CertificateRenewer {
@@ -129,6 +133,14 @@ impl CertificateRenewer {
             // At the times at which Leases are renewed, so that an idle server wakes up once for both.
             tokio::select! {
                 () = tokio::time::sleep(apiserver::until_renewal(Timestamp::now(), CHECK_EVERY)) => {}
+                () = admin_revoked(users.api(), &dir) => match self.replace_admin(users.api(), &dir).await {
+                    // The renewal writes the kubeconfig.
+                    Ok(()) => self.due = Timestamp::MIN,
+                    Err(failure) => {
+                        tracing::warn!(%failure, "cannot replace the revoked certificate of the administrator, retrying");
+                        tokio::time::sleep(RETRY_PAUSE).await;
+                    }
+                },
                 Some((state, answer)) = adoptions.recv() => {
                     let adopting = async { users.adopt(&dir, &state, || self.renew(&dir, Timestamp::now())) };
 
@@ -166,23 +178,27 @@ impl CertificateRenewer {
         }
     }
 
+    /// The record comes first: without it, the revocation of the user would also apply to the new certificate.
+    async fn replace_admin(&self, api: &ApiServer, dir: &Path) -> Result<(), Failure> {
+        let what = "cannot issue a certificate";
+        let now = Timestamp::now();
+        let material = self.load(dir, now)?;
+        let group = Some(self.identity.admin_group);
+        let admin = material
+            .authority
+            .client(access::users::ADMIN, group, now)
+            .step(what)?;
+        let described = ClientCertificate::parse(&admin.certificate).expect("it was issued for a user");
+
+        api.record_issued(described).await.step(what)?;
+        ServerCertificates::store_admin(dir, &admin).step(what)
+    }
+
     /// Renews what is due, and returns when the next certificate is.
     fn renew(&self, dir: &Path, now: Timestamp) -> Result<Timestamp, Failure> {
         let what = "cannot renew a certificate";
 
-        // Without both files of an authority, a new one would be created.
-        let authorities = ["ca.crt"]
-            .into_iter()
-            .chain(self.peers.as_ref().map(|_| "peer-ca.crt"));
-
-        if let Some(lost) = authorities.map(|name| dir.join(name)).find(|path| !path.exists()) {
-            return Err(
-                Failure::new(FailureCode::Conflict, format!("{} is missing", lost.display()))
-                    .fix("copy it from another server of the cluster, or from a copy of the data directory"),
-            );
-        }
-
-        let material = ServerCertificates::load_or_create(dir, &self.identity, now).step(what)?;
+        let material = self.load(dir, now)?;
 
         for (used, issued, issuers) in [
             (
@@ -217,6 +233,33 @@ impl CertificateRenewer {
 
         self.kubeconfig.write(&material)?;
         Ok(due)
+    }
+
+    /// Reads the certificates, and issues those that are due.
+    fn load(&self, dir: &Path, now: Timestamp) -> Result<ServerCertificates, Failure> {
+        // Without both files of an authority, a new one would be created.
+        let authorities = ["ca.crt"]
+            .into_iter()
+            .chain(self.peers.as_ref().map(|_| "peer-ca.crt"));
+
+        if let Some(lost) = authorities.map(|name| dir.join(name)).find(|path| !path.exists()) {
+            return Err(
+                Failure::new(FailureCode::Conflict, format!("{} is missing", lost.display()))
+                    .fix("copy it from another server of the cluster, or from a copy of the data directory"),
+            );
+        }
+
+        ServerCertificates::load_or_create(dir, &self.identity, now).step("cannot renew a certificate")
+    }
+}
+
+/// Returns when the certificate of the administrator in a folder is revoked.
+async fn admin_revoked(api: &ApiServer, dir: &Path) {
+    let stored = ServerCertificates::stored_admin(dir).ok().flatten();
+
+    match stored.and_then(|admin| ClientCertificate::parse(&admin.certificate)) {
+        Some(admin) => api.until_revoked(admin).await,
+        None => std::future::pending().await,
     }
 }
 

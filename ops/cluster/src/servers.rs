@@ -37,6 +37,8 @@ const FAILURES_MAX: u32 = 2;
 pub(crate) struct ServerPool {
     tls: RwLock<TlsConnector>,
     state: Mutex<PoolState>,
+    /// Changes each time that a server refuses the credential of a probe.
+    refused: watch::Sender<()>,
 }
 
 struct PoolState {
@@ -68,6 +70,7 @@ impl ServerPool {
         Arc::new(Self {
             tls: RwLock::new(connector(tls)),
             state: Mutex::new(state),
+            refused: watch::Sender::new(()),
         })
     }
 
@@ -79,6 +82,20 @@ impl ServerPool {
     /// Closes all connections, so that new ones show the present certificate.
     pub(crate) fn reconnect(&self) {
         std::mem::take(&mut self.state().lost).cancel();
+    }
+
+    /// Returns when a server next refuses the client certificate, as it does after a revocation.
+    pub(crate) async fn refused(&self) {
+        self.refused
+            .subscribe()
+            .changed()
+            .await
+            .expect("the pool has the sender");
+    }
+
+    /// The server to which new connections lead.
+    pub(crate) fn used(&self) -> String {
+        self.state().used.clone()
     }
 
     /// Replaces the list of servers.
@@ -218,6 +235,12 @@ impl ServerPool {
         sender.ready().await?;
         let answer = sender.send_request(request.body(Body::empty())?).await?;
         let status = answer.status();
+
+        // The next probe needs a new connection, which may show a new certificate.
+        if status == StatusCode::UNAUTHORIZED {
+            self.refused.send_replace(());
+            return Ok(status);
+        }
 
         // The connection can be used again after the body was read.
         let _ = http_body_util::BodyExt::collect(answer.into_body()).await?;

@@ -68,6 +68,11 @@ impl KeyConsumers {
         Ok(users)
     }
 
+    /// The API server of this process.
+    pub(crate) fn api(&self) -> &ApiServer {
+        &self.api
+    }
+
     /// What the controllers sign with, now and after each step of a rotation.
     pub fn issuer(&self) -> watch::Receiver<ControllerIssuer> {
         self.controllers.subscribe()

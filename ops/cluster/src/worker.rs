@@ -77,6 +77,8 @@ struct JoinedCluster {
     dir: PathBuf,
     authorities: TrustedAuthorities,
     cluster: ClusterSettings,
+    /// The token with which the node was started. It joins again with it when its certificate is revoked.
+    target: Option<JoinTarget>,
 }
 
 impl JoinedWorker {
@@ -93,7 +95,7 @@ impl JoinedWorker {
     ) -> Result<Self, Failure> {
         files::check(dir, join.is_some())?;
 
-        let joined = JoinedCluster::obtain(dir, join.as_ref(), (name, address)).await?;
+        let mut joined = JoinedCluster::obtain(dir, join.as_ref(), (name, address)).await?;
         joined.cluster.compare(requested)?;
 
         let now = Timestamp::now();
@@ -104,7 +106,8 @@ impl JoinedWorker {
         let host_key = host_key::load_or_create(dir)?.id();
         let tls = joined.tls(&certificate.issued)?;
 
-        let given = join.map(|target| target.server().to_owned());
+        let given = join.as_ref().map(|target| target.server().to_owned());
+        joined.target = join;
         let mut addresses = read_servers(dir);
         if let Some(given) = &given {
             addresses.push(given.clone());
@@ -308,6 +311,7 @@ impl JoinedCluster {
             dir: dir.to_owned(),
             authorities: TrustedAuthorities::new(&authority, authority_pem),
             cluster,
+            target: None,
         })
     }
 
@@ -404,6 +408,7 @@ impl JoinedCluster {
             retrying("server-list", follow_servers),
             retrying("server-check", || servers.check()),
             retrying("client-certificate", renew_client),
+            retrying("revoked-certificate", || self.replace_revoked(&servers, &name)),
             retrying("serving-certificate", renew_serving),
         );
     }
@@ -466,6 +471,40 @@ impl JoinedCluster {
                 }
             }
         }
+    }
+
+    /// Joins again whenever the cluster refuses the client certificate, which ends with the Node object. The token decides whether
+    /// this host may still be a node.
+    async fn replace_revoked(&self, servers: &ServerPool, name: &str) {
+        loop {
+            servers.refused().await;
+
+            match self.join_again(servers, name).await {
+                Ok(()) => {
+                    tracing::warn!("the certificate of this node was revoked, joined again with the token")
+                }
+                Err(failure) => {
+                    tracing::error!(%failure, "the certificate of this node is revoked, retrying to join");
+                    tokio::time::sleep(RETRY).await;
+                }
+            }
+        }
+    }
+
+    async fn join_again(&self, servers: &ServerPool, name: &str) -> Result<(), Failure> {
+        let Some(target) = &self.target else {
+            return Err(Failure::new(FailureCode::Permission, "this node has no token")
+                .fix("start it with --join https://HOST:6443 --token-file FILE"));
+        };
+
+        target.join_again(&self.dir, name, servers.used()).await?;
+
+        let certificate = NodeCertificate::load(&self.dir, NodeCertificateKind::Client, Timestamp::now())
+            .ok_or_else(|| expired(&self.dir))?;
+
+        servers.set_tls(self.tls(&certificate.issued)?);
+        servers.reconnect();
+        Ok(())
     }
 
     /// Requests and renews the serving certificate. The cluster signs it for the addresses of the Node object, which the agent

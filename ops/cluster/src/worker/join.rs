@@ -117,6 +117,19 @@ impl JoinTarget {
         Ok(())
     }
 
+    /// Gets another client certificate for a node that has joined before. `used` is the server that the node talks to.
+    ///
+    /// # Errors
+    /// The token is no longer valid, or another host has taken the name.
+    pub(super) async fn join_again(&self, dir: &Path, name: &str, used: String) -> Result<(), Failure> {
+        let tls = self.token.client().step("cannot use the token")?;
+        let servers = ServerPool::new(vec![used, self.server.clone()], tls);
+        let api = transport::client(&servers, "kontiki-agent", Some(self.token.bootstrap_token()));
+
+        self.certificate(&controller_runtime::Client::new(api), dir, name)
+            .await
+    }
+
     /// Gets the first client certificate. A Ready node of this name has the address of this host, so it is probably this
     /// host before it lost its data, and is not Ready for long.
     async fn certificate(

@@ -7,6 +7,7 @@ use access::pki::{
     IssuedCertificate, KeyGeneration, KeyLineage, PeerCertificates, RotationPhase, SigningLineages,
 };
 use access::tokens::TokenSigningKey;
+use apiserver::credentials::{self, CertificateRecord};
 use command::failure::{Failure, FailureCode, FailureContext};
 use controller_runtime::ResourceType;
 use jiff::Timestamp;
@@ -53,6 +54,9 @@ pub struct RotationStatus {
     pub trusted: Vec<String>,
     /// The parties that hold up the next step.
     pub dependents: Vec<RotationDependent>,
+    /// The certificates of users that the new CA has signed. The holder of a stolen kubeconfig may have requested one.
+    #[serde(default)]
+    pub issued: Vec<CertificateRecord>,
 }
 
 impl SigningRotator {
@@ -85,11 +89,42 @@ impl SigningRotator {
         dependents.extend(self.dependents(subject, &record, &state).await?);
         let lineage = state.lineage(subject);
 
+        let is_ending = lineage.phase() == RotationPhase::Switched
+            || matches!(action, RotationAction::Finish | RotationAction::Force);
+
+        let issued = if subject == RotationSubject::Authority && is_ending {
+            self.issued_by(&lineage.signing.name())
+        } else {
+            Vec::new()
+        };
+
         Ok(RotationStatus {
+            issued,
             phase: lineage.phase(),
             trusted: lineage.trusted().map(KeyGeneration::name).collect(),
             dependents,
         })
+    }
+
+    /// The valid certificates that an authority has signed on request, except those with which nodes have renewed their own.
+    fn issued_by(&self, authority: &str) -> Vec<CertificateRecord> {
+        let view = self.store.view();
+        let now = Timestamp::now();
+
+        let is_requested = |record: &CertificateRecord| {
+            let requester = record
+                .issuance
+                .as_ref()
+                .and_then(|issuance| issuance.requester.as_ref());
+            requester.is_some_and(|requester| {
+                *requester != record.certificate.user || !requester.starts_with("system:node:")
+            })
+        };
+
+        credentials::certificates(&view)
+            .filter(|record| record.certificate.authority == authority && now < record.certificate.expires)
+            .filter(|record| is_requested(record) && !credentials::is_revoked(&view, &record.certificate))
+            .collect()
     }
 
     async fn trust(&self, subject: RotationSubject) -> Result<(), Failure> {
