@@ -2,11 +2,14 @@
 //!
 //! It uses only the API, so the caller can grant no more than RBAC allows, and the private key does not leave this process.
 
+mod list;
 mod print;
+mod revoke;
 
 use std::path::PathBuf;
 use std::time::Duration;
 
+use access::authn::ClientCertificate;
 use access::pki::{CertificateRequest, IssuedCertificate};
 use api_objects::tree::{list_at, str_at};
 use base64::Engine as _;
@@ -21,7 +24,10 @@ use json_tree::{Value, json};
 use kontiki_cluster::kubeconfig::COMMAND;
 use values::command_line;
 
+use super::api::UserClient;
 use super::connection::ApiFlags;
+use list::KubeconfigListArgs;
+use revoke::KubeconfigRevokeArgs;
 
 pub(super) use print::KubeconfigPrintArgs;
 
@@ -37,6 +43,10 @@ const SIGNED_MAX: Duration = Duration::from_secs(30);
 pub(super) enum KubeconfigVerb {
     /// Give a user a role, and print a kubeconfig with a new certificate.
     Create(KubeconfigCreateArgs),
+    /// List the client certificates that the cluster has issued or seen.
+    List(KubeconfigListArgs),
+    /// End one certificate, or all of a user, on every server and node.
+    Revoke(KubeconfigRevokeArgs),
     /// Wait until the server in this container is ready, and print its kubeconfig.
     Print(KubeconfigPrintArgs),
 }
@@ -113,6 +123,8 @@ impl KubeconfigVerb {
     pub(super) fn run(self) -> Result<(), Failure> {
         match self {
             Self::Create(create) => create.run(),
+            Self::List(list) => list.run(),
+            Self::Revoke(revoke) => revoke.run(),
             Self::Print(print) => print.print(),
         }
     }
@@ -132,6 +144,7 @@ impl KubeconfigCreateArgs {
         let issued = run(async {
             let client = Client::new(remote.client(COMMAND));
             self.check(&client).await?;
+            self.end_dormant(&UserClient::of(remote.clone())).await?;
             let issued = self.certificate(&client).await?;
             self.bind(&client).await.map(|()| issued)
         })?;
@@ -160,6 +173,11 @@ impl KubeconfigCreateArgs {
             eprintln!("undo: {command}");
         }
 
+        if let Some(certificate) = ClientCertificate::parse(&issued.certificate) {
+            let command = command_line!("kontiki kubeconfig revoke {}{}", certificate.id, self.api.flags());
+            eprintln!("undo: {command}");
+        }
+
         if ["//127.", "//localhost", "//[::1]"]
             .iter()
             .any(|host| server.contains(host))
@@ -184,6 +202,41 @@ impl KubeconfigCreateArgs {
         for (resource, name) in needed {
             let found = client.get::<Value>(resource, "", name).await;
             found.map_err(|error| refused(&format!("cannot find the {} {name}", resource.kind), &error))?;
+        }
+
+        Ok(())
+    }
+
+    /// A binding applies to every certificate with the name. If the user has none now, the earlier kubeconfigs were taken out of
+    /// use by deleting it, and must not work again.
+    async fn end_dormant(&self, api: &UserClient) -> Result<(), Failure> {
+        let user = &self.user;
+
+        let known = match api.get(list::PATH, &[("user", user)]).await {
+            Ok(known) => known,
+            // Only administrators can list certificates.
+            Err(failure) if failure.code() == FailureCode::Permission as u8 => return Ok(()),
+            // Upgrade from 0.5.0: its servers have no list.
+            Err(failure) if failure.code() == FailureCode::NotFound as u8 => return Ok(()),
+            Err(failure) => return Err(failure),
+        };
+
+        for certificate in list_at(&known, "items")
+            .iter()
+            .filter(|one| one["state"] == "valid")
+        {
+            let id = str_at(certificate, "id");
+            let is_of_this_command = list_at(certificate, "groups").iter().any(|group| *group == GROUP);
+
+            if is_of_this_command && list_at(&known, "bindings").is_empty() {
+                api.post(revoke::PATH, &[("id", id)], &json!({})).await?;
+                eprintln!(
+                    "revoked the earlier certificate {id} of {user}, which had no role and would get this one"
+                );
+            } else {
+                let command = command_line!("kontiki kubeconfig revoke {}{}", id, self.api.flags());
+                eprintln!("an earlier certificate of {user} gets this role too; to end it: {command}");
+            }
         }
 
         Ok(())

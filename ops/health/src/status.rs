@@ -27,6 +27,7 @@ mod facts;
 mod finding;
 mod incidents;
 mod keys;
+mod kubeconfigs;
 mod metrics;
 mod own;
 mod planned;

@@ -134,6 +134,8 @@ catalog! {
         CertificateExpired: Critical,
         CertificateExpiring: Warning,
         AuthorityExpiring: Info,
+        KubeconfigExpiring: Warning,
+        ShortKubeconfigExpiring: Info,
         RotationUnfinished: Info,
         KmsFailing: Warning,
         EncryptionKeyMissing: Critical,

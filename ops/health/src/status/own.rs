@@ -392,6 +392,11 @@ impl ServerChecks {
                 .flat_map(|keyring| keys::of_keyring(server, &self.store().view(), keyring)),
         );
 
+        found.extend(super::kubeconfigs::expiring(
+            &self.store().view(),
+            Timestamp::now(),
+        ));
+
         (certificates, found)
     }
 
