@@ -102,6 +102,7 @@ fn a_killed_command_is_finished_by_the_next_one() {
     script
         .arg("tests/scripts/interrupted.sh")
         .arg(kontiki().expect("the program"))
+        .arg("--offline")
         .current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/.."));
 
     expect(&mut script, 0);

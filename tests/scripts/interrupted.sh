@@ -1,17 +1,18 @@
 #!/bin/bash
-# Kills `kontiki local` at its steps: interrupted.sh KONTIKI. The next command must succeed. It runs in the repository, as root.
+# Kills `kontiki local` at its steps: interrupted.sh KONTIKI [--offline]. The next command must succeed. It runs in the repository,
+# as root. Without --offline, the cluster has more steps, for a way out that leads only into the namespace of this script.
 #
 # By default, one creation is killed several times. With KONTIKI_FULL, a new creation or deletion is killed before each program
 # that it starts.
 set -euo pipefail
 [ -n "${IS_ISOLATED:-}" ] || IS_ISOLATED=yes exec unshare --net --mount bash "$0" "$@"
 . tests/scripts/wait.sh
-kontiki=$1 name=killed-$$ work=$(mktemp -d)
+kontiki=$1 offline=${2:-} name=killed-$$ work=$(mktemp -d)
 export XDG_DATA_HOME=$work/home PATH=$PATH:/usr/sbin:/sbin
+creation=(create --timeout 300 ${offline:+--offline})
 folder=$XDG_DATA_HOME/kontiki/$name
 trap '"$kontiki" local delete -q $name; rm -rf --one-file-system "$work"' EXIT
 mount -t tmpfs tmpfs /run
-# A cluster with a way out has more steps. It leads only into this namespace.
 ip link set lo up
 echo 0 >/proc/sys/net/ipv4/ip_forward
 
@@ -47,19 +48,19 @@ killed() {
 }
 
 killed_while_the_host_starts() {
-    begin never create --timeout 300
+    begin never "${creation[@]}"
     eventually test -s "$folder/server-0/kontiki.pid"
     kill -s KILL $! || true
     wait $! 2>/dev/null || true
 }
 
-create() { "$kontiki" local create -q $name --timeout 300 >/dev/null; }
+create() { "$kontiki" local "${creation[@]}" -q $name >/dev/null; }
 
 is_whole() {
     [ "$("$kontiki" local exec server-0 --name $name -- findmnt -no FSTYPE /)" = overlay ]
     shows '*True*' "$kontiki" get node server-0 --local $name -o yaml
     shows '10.244.0.0/24 via 172.30.0.1 *' ip -n kontiki-$name route show 10.244.0.0/24
-    shows 'default via 169.254.1.1 *' ip -n kontiki-$name route show default
+    [ -n "$offline" ] || shows 'default via 169.254.1.1 *' ip -n kontiki-$name route show default
     shows 2 pgrep -cf "^$kontiki local (host|balancer) --name $name"
 }
 
@@ -71,9 +72,11 @@ leaves_nothing() {
     shows 0 cat /proc/sys/net/ipv4/ip_forward
 }
 
-for moment in ':ip -n .* -batch' ':sh .* balancer' ':mount --make-private' ':nsenter .* sysctl' ':mount --rbind /dev' ':ip .* alias'; do
-    killed "$moment" create --timeout 300
+# The network and the mounts of a host are built side by side, so the fourth moment must come before the end of either.
+for moment in ':ip -n .* -batch' ':sh .* balancer' ':mount --make-private' ':nsenter .* sysctl|:mount --rbind /sys' ':mount --rbind /dev'; do
+    killed "$moment" "${creation[@]}"
 done
+[ -n "$offline" ] || killed ':ip .* alias' "${creation[@]}"
 killed_while_the_host_starts
 
 # Two jobs take turns.
@@ -86,7 +89,7 @@ leaves_nothing
 [ -n "${KONTIKI_FULL:-}" ] || exit 0
 
 step=1
-while killed "^$step:" create --timeout 300; do
+while killed "^$step:" "${creation[@]}"; do
     echo "create, before $(sed -n "${step}p" "$work/calls" | cut -c-100)"
     create
     is_whole

@@ -21,6 +21,7 @@ eventually docker info
 # Each step gets a new container, because each empties the top cgroup.
 for name in tests_get_controllers a_cluster_runs_a_pod_with_limits; do
     step $name
+    # shellcheck disable=SC2119
     start_job
     $name </dev/null
     end_job
