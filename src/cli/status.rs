@@ -41,7 +41,7 @@ const OF_USERS: [&str; 8] = [
     "kontiki undelete ",
     "kontiki image ",
     "kontiki notify ",
-    "kontiki config set ",
+    "kontiki config ",
     "kontiki top ",
     "kontiki history ",
 ];

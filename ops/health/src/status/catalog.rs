@@ -117,6 +117,7 @@ catalog! {
         HistoryNotWritten: Warning,
         DiskTooSmallForHistory: Info,
         MemoryLimitNear: Warning,
+        MemoryLimitTooHigh: Info,
         HostMemoryShort: Warning,
         ObjectUnreadable: Warning,
         BackupFailing: Warning,

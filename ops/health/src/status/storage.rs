@@ -242,6 +242,18 @@ pub(super) fn of_store(server: &ServerSelector, store: &Value) -> Vec<HealthFind
         ));
     }
 
+    // Only a stored limit is this high, such as the one that 0.5.0 has chosen for the first host of the cluster.
+    if allowed > 0 && limit > allowed / 2 {
+        let what = format!(
+            "the memory limit of {} MiB does not protect {server}, which has {} MiB",
+            limit >> 20,
+            allowed >> 20
+        );
+
+        let fix = "let the limit follow the smallest server: kontiki config unset memory-limit";
+        found.push(server.finding(FindingName::MemoryLimitTooHigh, what, fix));
+    }
+
     found
 }
 
@@ -325,10 +337,13 @@ mod tests {
             |is_short: bool| json!({"memory": {"processBytes": 8, "hostBytes": 10, "isShort": is_short}});
 
         let used = |kib: u64| json!({"bytes": kib << 10, "limitBytes": 1 << 20});
+        let host = |kib: u64| json!({"limitBytes": 1 << 20, "memory": {"hostBytes": kib << 10}});
 
         for (store, names) in [
             (memory(true), "HostMemoryShort"),
             (memory(false), ""),
+            (host(2048), ""),
+            (host(2047), "MemoryLimitTooHigh"),
             (used(900), ""),
             (used(950), "MemoryLimitNear"),
             (used(1020), "MemoryLimitNear WritesRefused"),
