@@ -39,7 +39,7 @@ pub(super) async fn find(
     for node in cordoned.take(NODES_MAX) {
         let name = &node.metadata.name;
 
-        if !is_drained(view, &objects, name) {
+        if !is_drained(view, &objects, node) {
             continue;
         }
 
@@ -83,15 +83,19 @@ pub(super) async fn find(
 }
 
 /// Whether a node has only the pods that a drain leaves: those that have ended, static ones, and those of DaemonSets.
-fn is_drained(view: &View, objects: &ObjectReader, node: &str) -> bool {
-    view.by_attribute("pods", "spec.nodeName", node).all(|entry| {
-        let phase = entry.object.attribute("status.phase").map(|phase| &**phase);
+fn is_drained(view: &View, objects: &ObjectReader, node: &UntypedObject) -> bool {
+    // A drain waits for its slowest pod, while the others already wait for the host. The pods of a lost node are deleted too.
+    let is_leaving = |pod: &UntypedObject| pod.metadata.deleting() && is_ready(node);
 
-        matches!(phase, Some("Succeeded" | "Failed"))
-            || objects
-                .read(&entry.object.key.namespace, &entry.object)
-                .is_some_and(|pod| stays(&pod))
-    })
+    view.by_attribute("pods", "spec.nodeName", &node.metadata.name)
+        .all(|entry| {
+            let phase = entry.object.attribute("status.phase").map(|phase| &**phase);
+
+            matches!(phase, Some("Succeeded" | "Failed"))
+                || objects
+                    .read(&entry.object.key.namespace, &entry.object)
+                    .is_some_and(|pod| stays(&pod) || is_leaving(&pod))
+        })
 }
 
 fn stays(pod: &UntypedObject) -> bool {
