@@ -147,6 +147,43 @@ async fn the_open_requests_of_a_party_take_an_eighth_of_the_memory() {
     until(async || send(&mut client, request("GET", &eve, &path)).await.status() == 200).await;
 }
 
+/// Watches and bodies had separate shares of the memory, which several tenants could all fill.
+#[tokio::test]
+async fn the_watches_of_some_tenants_and_the_bodies_of_others_share_one_budget() {
+    let wire = NetworkedServer::start(16 * MIB).await;
+    let ann = wire.account("ann").await;
+    let mut client = wire.http2().await;
+    let path = format!("{MAPS}?watch=true");
+    let mut open = Vec::new();
+
+    for tenant in ["eve", "bob"] {
+        let token = wire.account(tenant).await;
+
+        loop {
+            let response = send(&mut client, request("GET", &token, &path)).await;
+
+            if response.status() != 200 {
+                break;
+            }
+
+            open.push(response);
+        }
+    }
+
+    let create = async |name: &str, bytes| {
+        let body = Body::from(map(name, &"x".repeat(bytes)).to_string());
+        let head = request("POST", &ann, MAPS).header("content-type", "application/json");
+        let request = head.body(body).expect("a request");
+        let response = wire.http2().await.send_request(request).await;
+        response.expect("a response").status()
+    };
+
+    assert_eq!(create("large", 900_000).await, 429);
+    assert_eq!(create("small", 100).await, 201);
+    drop(open);
+    until(async || create("large", 900_000).await == 201).await;
+}
+
 /// An editor opened a list, replaced all objects, and opened the next. Each list kept its versions in memory.
 #[tokio::test]
 async fn versions_that_only_a_list_keeps_count_for_its_party() {
