@@ -300,6 +300,45 @@ async fn a_watch_may_begin_before_the_first_namespace_but_ends_with_it() {
 }
 
 #[tokio::test]
+async fn a_watch_ends_with_the_last_role_that_allows_it() {
+    let (api, admin) = server().await;
+    let user = move_in(&api, &admin, "kim").await;
+    bound(&api, &admin, "clusterrolebindings", "kim", "cluster-admin").await;
+    let at = write(&admin, "first").await;
+    let from = format!("watch=true&resourceVersion={at}");
+    let mut everywhere = open(&user, &format!("/api/v1/configmaps?{from}")).await;
+    let mut own = open(&user, &format!("{MAPS}?{from}")).await;
+    let mut namespace = open(&user, &format!("/api/v1/namespaces?{from}")).await;
+
+    must(
+        &admin,
+        200,
+        "DELETE",
+        &format!("{RBAC}/clusterrolebindings/kim"),
+        NONE,
+    )
+    .await;
+    write(&admin, "second").await;
+    assert_eq!(next(&mut everywhere).await, Value::Null);
+    assert_eq!(next(&mut own).await["type"], "MODIFIED");
+
+    must(
+        &admin,
+        200,
+        "DELETE",
+        &format!("{RBAC}/namespaces/shop/rolebindings/kim"),
+        NONE,
+    )
+    .await;
+    write(&admin, "private").await;
+    assert_eq!(next(&mut own).await, Value::Null);
+
+    // As for `kubectl delete namespace`.
+    move_out(&admin).await;
+    assert_eq!(next(&mut namespace).await["type"], "MODIFIED");
+}
+
+#[tokio::test]
 async fn an_undeleted_namespace_has_its_own_past_and_no_other() {
     let (api, admin) = server().await;
     let first = move_in(&api, &admin, "first").await;

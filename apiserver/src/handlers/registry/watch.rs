@@ -6,6 +6,7 @@
 
 mod compression;
 mod events;
+mod role;
 
 use super::get::revision;
 use super::lean;
@@ -59,6 +60,7 @@ pub(super) async fn watch(context: &RequestContext, kind: &Arc<ServedKind>) -> A
     let limit = timeout(context, selection.options.timeout_seconds);
     let silent = matches!(accepted.shape, ResponseShape::PartialList(_));
     let horizon = HistoryLimit::of(context, &selection.resource);
+    let needs_role = role::is_needed(context);
     let start = start(context, &selection, &horizon).await?;
     let is_lean = context.upgrade.is_none() && lean::is_asked(context, accepted);
     let is_compressed = !is_lean && is_compressed(context, &selection.options);
@@ -77,6 +79,7 @@ pub(super) async fn watch(context: &RequestContext, kind: &Arc<ServedKind>) -> A
             ),
             selection,
             horizon,
+            needs_role,
             outlet,
             deadline: Instant::now() + limit,
             first: AtomicBool::new(true),
@@ -252,6 +255,8 @@ struct WatchServer {
     /// Set for a node that watches the pods of other nodes.
     node: Option<pod_facts::NodeReader>,
     horizon: HistoryLimit,
+    /// Whether the watch ends when its user loses the role.
+    needs_role: bool,
     outlet: ResponseSender,
     reported: Arc<WatchActivity>,
     deadline: Instant,
@@ -719,6 +724,11 @@ impl WatchServer {
             (true, true) => ("MODIFIED", &change.entry),
             (true, false) => ("DELETED", change.previous.as_ref().unwrap_or(&change.entry)),
         };
+
+        // A deletion shows a version that the user has seen. The bindings of a namespace are deleted together with its objects.
+        if self.needs_role && word != "DELETED" && !role::is_held(&self.context) {
+            return Err(WatchStop::Ended);
+        }
 
         let entry = match self.needs_versions() {
             true => self.translated(shown).await,
