@@ -1,5 +1,5 @@
 //! The nftables table that lets only the hosts of the cluster send to the VXLAN device, which would take packets with any inner
-//! addresses from anyone. Pods may not send there either: masquerading would give them the address of their host.
+//! addresses from anyone. Pods may send such packets only to pods: masquerading would give them the address of their host.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -39,7 +39,10 @@ impl SenderFilter {
         let mut of_pods = String::new();
 
         for range in pods.iter().filter(|range| range.family() == self.family) {
-            let _ = writeln!(of_pods, "    {ours} {ip} saddr {range} {ip} daddr @hosts drop");
+            let _ = writeln!(
+                of_pods,
+                "    {ours} {ip} saddr {range} {ip} daddr != {range} drop"
+            );
         }
 
         let table = format!(
