@@ -14,16 +14,16 @@ use std::sync::Arc;
 
 use jiff::Timestamp;
 use rustls::client::danger::{ServerCertVerified, ServerCertVerifier};
-use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
+use rustls::client::{WantsClientCert, verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::server::ParsedCertificate;
-use rustls::{CertificateError, ClientConfig, Error, OtherError, RootCertStore};
+use rustls::{CertificateError, ClientConfig, ConfigBuilder, Error, OtherError, RootCertStore};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use x509_parser::certificate::{Validity, X509Certificate};
 use x509_parser::extensions::GeneralName;
 use x509_parser::parse_x509_certificate;
 
 use super::handshake::{ALGORITHMS, signature_checks};
-use super::{PkiError, provider};
+use super::{PkiError, is_signed_by, provider};
 
 /// A certificate chain, starting with the leaf, and the key of the leaf.
 pub type ClientIdentity = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
@@ -42,13 +42,22 @@ pub fn trusting(
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(TrustStore::new(roots)));
 
-    Ok(match client {
-        Some((chain, key)) => match x509::version_1_identity(&chain, &key) {
-            Some(identity) => builder.with_client_cert_resolver(identity),
-            None => builder.with_client_auth_cert(chain, key)?,
-        },
-        None => builder.with_no_client_auth(),
-    })
+    Ok(identified(builder, client)?)
+}
+
+/// Completes the configuration of a client with its own certificate, which may be of X.509 version 1.
+pub(super) fn identified(
+    builder: ConfigBuilder<ClientConfig, WantsClientCert>,
+    client: Option<ClientIdentity>,
+) -> Result<ClientConfig, Error> {
+    let Some((chain, key)) = client else {
+        return Ok(builder.with_no_client_auth());
+    };
+
+    match x509::version_1_identity(&chain, &key) {
+        Some(identity) => Ok(builder.with_client_cert_resolver(identity)),
+        None => builder.with_client_auth_cert(chain, key),
+    }
 }
 
 /// Returns the reason for which a TLS connection failed. If the server is not trusted, it names the server's certificate.
@@ -150,7 +159,7 @@ impl TrustStore {
         }
 
         if leaf.is_ca() {
-            return self.check_authority_as_leaf(leaf, now);
+            return self.check_authority_as_leaf(der, leaf, now);
         }
 
         let parsed = ParsedCertificate::try_from(der).map_err(DistrustReason::Other)?;
@@ -166,6 +175,7 @@ impl TrustStore {
     /// verification refuses them. One that was not issued by a trusted authority directly stays refused.
     fn check_authority_as_leaf(
         &self,
+        der: &CertificateDer<'_>,
         leaf: &X509Certificate<'_>,
         now: UnixTime,
     ) -> Result<(), DistrustReason> {
@@ -175,8 +185,8 @@ impl TrustStore {
             issuer: issuer.clone(),
         };
 
-        for root in &self.roots {
-            let Ok((_, root)) = parse_x509_certificate(root) else {
+        for trusted in &self.roots {
+            let Ok((_, root)) = parse_x509_certificate(trusted) else {
                 continue;
             };
 
@@ -184,7 +194,7 @@ impl TrustStore {
                 continue;
             }
 
-            if leaf.verify_signature(Some(root.public_key())).is_err() {
+            if !is_signed_by(der, trusted) {
                 cause = DistrustReason::OtherKey {
                     issuer: issuer.clone(),
                 };

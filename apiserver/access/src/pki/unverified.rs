@@ -9,6 +9,7 @@ use rustls::{ClientConfig, Error};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
 use super::handshake::signature_checks;
+use super::trust::identified;
 use super::{ClientIdentity, provider};
 
 /// The configuration of a client that accepts every certificate, and sends its own if the server asks for one.
@@ -22,10 +23,7 @@ pub fn unverified(client: Option<ClientIdentity>) -> Result<ClientConfig, Error>
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(AcceptAll));
 
-    match client {
-        Some((chain, key)) => builder.with_client_auth_cert(chain, key),
-        None => Ok(builder.with_no_client_auth()),
-    }
+    identified(builder, client)
 }
 
 #[derive(Debug)]
