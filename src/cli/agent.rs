@@ -82,7 +82,7 @@ impl AgentArgs {
         }
 
         let join = match &self.join {
-            Some(url) => Some(JoinTarget::new(url, &self.token.read("agent-token")?)?),
+            Some(url) => Some(JoinTarget::new(url, &self.token.read("agent")?)?),
             None => None,
         };
 

@@ -237,7 +237,7 @@ impl ServerArgs {
             return Ok(None);
         };
 
-        let token = self.token.read("join-token")?;
+        let token = self.token.read("server")?;
         JoinClient::new(url, &token).map(Some)
     }
 

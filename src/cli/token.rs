@@ -190,8 +190,7 @@ fn described(
 
 #[derive(Debug, Args)]
 pub(super) struct TokenFlags {
-    /// Token for joining a cluster; it is in the data directory of every server, in the file join-token for servers and in
-    /// agent-token for worker nodes.
+    /// Token for joining a cluster, from `kontiki token create`.
     #[arg(
         long,
         env = "KONTIKI_TOKEN",
@@ -209,11 +208,15 @@ impl TokenFlags {
         self.token.is_some() || self.token_file.is_some()
     }
 
-    /// Reads the token. `file` is the one of a server that contains it.
+    /// Reads the token. `role` is the `--role` with which one is created.
     ///
     /// # Errors
     /// No token is given, or it cannot be read.
-    pub(super) fn read(&self, file: &str) -> Result<String, Failure> {
+    pub(super) fn read(&self, role: &str) -> Result<String, Failure> {
+        let fix = format!(
+            "create a token on a server with `kontiki token create --role {role}`, and pass it with --token-file"
+        );
+
         match (&self.token, &self.token_file) {
             (Some(token), _) => Ok(token.clone()),
             (None, Some(path)) if path.as_os_str() == "-" => {
@@ -226,11 +229,6 @@ impl TokenFlags {
                 text_file::decode(&bytes).step("cannot read the join token from standard input")
             }
             (None, Some(path)) => {
-                let fix = format!(
-                    "copy the file {file} from the data directory of a server to {}",
-                    path.display()
-                );
-
                 let read = text_file::read(path).map_err(|error| with_causes(&error));
 
                 match read
@@ -245,11 +243,7 @@ impl TokenFlags {
                     text => Ok(text),
                 }
             }
-            (None, None) => Err(
-                Failure::new(FailureCode::Usage, "--join needs a token").fix(format!(
-                    "copy the file {file} from the data directory of a server and pass it with --token-file"
-                )),
-            ),
+            (None, None) => Err(Failure::new(FailureCode::Usage, "--join needs a token").fix(fix)),
         }
     }
 }

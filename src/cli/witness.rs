@@ -71,7 +71,9 @@ impl WitnessArgs {
         DataDisk::new(&self.data_dir, ServiceRole::Witness, None).wait();
 
         let enrolment = match &self.join {
-            Some(url) if !witness::is_enrolled(&dir) => Some(WitnessEnrolment::new(url, &self.token()?)?),
+            Some(url) if !witness::is_enrolled(&dir) => {
+                Some(WitnessEnrolment::new(url, &self.token.read("witness")?)?)
+            }
             _ => None,
         };
 
@@ -98,12 +100,5 @@ impl WitnessArgs {
             address,
             enrolment,
         })
-    }
-
-    fn token(&self) -> Result<String, Failure> {
-        let fix =
-            "create a token on a server with `kontiki token create --role witness`, and pass it with --token";
-
-        self.token.read("").map_err(|failure| failure.fix(fix))
     }
 }

@@ -471,7 +471,7 @@ fn tokens_are_limited_and_replaced() -> Result<()> {
         "replaced token of nodes",
         &output,
         8,
-        &["does not accept this token", "agent-token"],
+        &["does not accept this token", "kontiki token create"],
     );
 
     cluster.joins("three", &cluster.token("agent-token")?)?;

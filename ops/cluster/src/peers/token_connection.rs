@@ -26,6 +26,7 @@ const ATTEMPT_MAX: Duration = Duration::from_secs(5);
 const RETRY_PAUSE: Duration = Duration::from_millis(300);
 const ANSWER_BYTES_MAX: usize = 32 << 20;
 const CERTIFICATE_REMEDY: &str = "if its certificate lacks this address, start that server with --node-ip; if it lacks this name, with --tls-san";
+const TOKEN_REMEDY: &str = "for a new server, create a token with `kontiki token create --role server`; other commands take the file join-token of a server";
 
 /// One server, and the token for it. Each request has a connection of its own.
 pub(super) struct TokenConnection {
@@ -45,7 +46,7 @@ impl TokenConnection {
         let token = JoinToken::parse(token).ok_or_else(|| {
             Failure::new(FailureCode::Usage, "the token is not complete")
                 .why("a token has the form KT1.HEX.HEX")
-                .fix("copy the file join-token from a server's data directory")
+                .fix(TOKEN_REMEDY)
         })?;
 
         Ok(Self { server, token })
@@ -167,7 +168,7 @@ impl TokenConnection {
 
         Failure::new(FailureCode::Permission, "the cluster does not accept this token")
             .why("it is wrong, has expired, is used up, or was replaced with `kontiki token replace`")
-            .fix("copy the file join-token from a server's data directory")
+            .fix(TOKEN_REMEDY)
     }
 
     async fn attempt(

@@ -34,8 +34,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 const READY_MAX: Duration = Duration::from_secs(60);
 const READY_PAUSE: Duration = Duration::from_secs(5);
 
-const NEW_TOKEN: &str = "copy the file agent-token from the data directory of a server, or create a token with: \
-                         kontiki token create";
+const NEW_TOKEN: &str = "create one on a server: kontiki token create";
 
 /// The server that a new worker node contacts, and the token that the node presents to it.
 pub struct JoinTarget {
