@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use api_objects::images::PUSHED;
 use jiff::Timestamp;
-use raft_store::history::{FLEETING, HistoryReader, HistoryScope};
+use raft_store::history::{EVIDENCE, FLEETING, HistoryReader, HistoryScope};
 use raft_store::{Entry, Key, Revision, Store, View};
 
 use crate::history::NEAR;
@@ -117,6 +117,7 @@ pub(crate) fn state_at(store: &Store, namespace: &str, at: RestoreTarget) -> io:
 
         if (["", namespace].contains(&&*key.namespace) || key.name.starts_with(PUSHED))
             && !FLEETING.contains(&&*key.resource)
+            && &*key.resource != EVIDENCE
         {
             changed.insert((key.resource.clone(), key.namespace.clone()));
         }

@@ -25,13 +25,16 @@ pub enum Feature {
     EncryptedBackups,
     /// Upgrade from 0.5.0: the records of certificates and their revocations. A server of that release would ignore a revocation.
     Revocations,
+    /// Upgrade from 0.5.0: the records of evidence in the history. That release would list them as deleted objects, and they would
+    /// displace what it keeps for undeleting.
+    Evidence,
 }
 
 impl Feature {
     /// The lowest level at which the feature may be used.
     pub const fn level(self) -> u32 {
         match self {
-            Self::UniformDefaults | Self::EncryptedBackups | Self::Revocations => 7,
+            Self::UniformDefaults | Self::EncryptedBackups | Self::Revocations | Self::Evidence => 7,
         }
     }
 }

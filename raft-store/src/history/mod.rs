@@ -14,6 +14,7 @@
 mod aging;
 mod bridge;
 mod copy;
+mod evidence;
 mod generation;
 mod index;
 mod kept;
@@ -42,6 +43,7 @@ use crate::volume::MountedFileSystem;
 use aging::DateOffsets;
 pub(crate) use bridge::HistoryBridge;
 pub(crate) use copy::{IncomingGeneration, PageOutcome};
+pub use evidence::{EvidencePlace, evidence_operations};
 use generation::{HistoryGeneration, RevisionRange};
 use kept::{KeptChanges, KeptKind};
 pub(crate) use kept_copy::IncomingKept;
@@ -54,6 +56,10 @@ use retirement::{RetirementBacklog, without_panic};
 
 /// Resources that change often and whose old versions are of little use. Their history is kept only in memory.
 pub const FLEETING: [&str; 2] = [crate::proposal::LEASES, "events"];
+
+/// The resource of the records that exist only in the history. They are no objects of the API, and no custom resource can have
+/// this name, because it has no group.
+pub const EVIDENCE: &str = "kontiki-evidence";
 
 /// The folder of the history in the directory of a store.
 pub(crate) const FOLDER: &str = "history";

@@ -8,11 +8,11 @@ use std::sync::atomic::Ordering;
 
 use mvcc::{Entry, Key, Revision, View};
 
-use super::FLEETING;
 use super::kept::{ChangeGroup, KeptChanges, NAMESPACES};
 use super::mark::RevisionTime;
 use super::reader::{HistoryReader, HistoryScope, KEY_BYTES, RecordVisitor, begins_with};
 use super::record::HistoryRecord;
+use super::{EVIDENCE, FLEETING};
 
 /// What the kept changes say about a scope at a revision.
 enum OlderScope {
@@ -78,8 +78,11 @@ impl HistoryReader {
             (resource.clone(), Arc::from(namespace))
         };
 
-        (revision >= kept.complete_after(&[]).revision)
-            .then(|| kept.changed_after(revision).map(scope).collect())
+        let changed = kept
+            .changed_after(revision)
+            .filter(|(_, resource)| &**resource != EVIDENCE);
+
+        (revision >= kept.complete_after(&[]).revision).then(|| changed.map(scope).collect())
     }
 
     /// Visits the changes in a namespace, and of the namespace itself, from a revision back to [`Self::oldest_in`], newest first.
@@ -327,7 +330,11 @@ fn groups_of(kept: &KeptChanges, scope: HistoryScope<'_>) -> Vec<ChangeGroup> {
     groups.cloned().collect()
 }
 
+/// The groups that have the objects of a namespace. Its history is complete also if it has lost evidence.
 fn groups_in(kept: &KeptChanges, namespace: &str) -> Vec<ChangeGroup> {
-    let groups = kept.groups().filter(|(own, _)| **own == *namespace);
+    let groups = kept
+        .groups()
+        .filter(|(own, resource)| **own == *namespace && &**resource != EVIDENCE);
+
     groups.cloned().collect()
 }

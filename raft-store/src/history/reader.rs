@@ -371,7 +371,7 @@ impl HistoryReader {
     }
 
     /// Visits the changes on the disk after a revision. After a restart, the disk may be ahead of the state for a moment.
-    fn revisions(
+    pub(super) fn revisions(
         &self,
         parts: &[&str],
         after: Revision,
@@ -394,7 +394,7 @@ impl HistoryReader {
         Ok(())
     }
 
-    fn record(&mut self, revision: Revision) -> io::Result<&HistoryRecord> {
+    pub(super) fn record(&mut self, revision: Revision) -> io::Result<&HistoryRecord> {
         let find = |records: &[HistoryRecord]| {
             records
                 .binary_search_by_key(&revision, |record| record.revision)

@@ -1,6 +1,7 @@
 //! The history against a model that keeps every state.
 
 mod dates;
+mod evidence;
 mod gaps;
 mod sharing;
 mod undeleting;

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use jiff::Timestamp;
 use raft_store::backup::FrozenState;
+use raft_store::history::EVIDENCE;
 use raft_store::{Key, WriteOrigin};
 use values::command_line;
 
@@ -46,6 +47,7 @@ pub(super) fn of_manifests(files: &[ManifestStatus]) -> Vec<HealthFinding> {
 /// The objects whose specifications two writers change in turn. A controller that only follows with the status is no rival.
 pub(super) fn of_writers(state: &FrozenState, now: Timestamp) -> Vec<HealthFinding> {
     let changes = state.newest_changes().take(CHANGES_MAX);
+    let changes = changes.filter(|change| &*change.key().resource != EVIDENCE);
     let written = changes.filter_map(|change| Some((change.key(), change.origin.as_deref()?)));
     rivals(written.filter(|(_, origin)| now.as_microsecond() - origin.time_us < AGE_US_MAX))
 }

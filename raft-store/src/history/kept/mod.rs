@@ -22,6 +22,7 @@ use std::io;
 
 use mvcc::{ChangeKind, Key, Revision, View};
 
+use super::EVIDENCE;
 use super::generation::{HistoryGeneration, RevisionRange};
 use super::mark::RevisionTime;
 use super::record::{HistoryRecord, RecentChange};
@@ -72,7 +73,7 @@ fn is_needed_to_undelete(record: &HistoryRecord, now: &View) -> bool {
     };
 
     match record.kind {
-        ChangeKind::Deleted => true,
+        ChangeKind::Deleted => &**resource != EVIDENCE,
         // Its origin says whether a namespace continues an earlier one.
         ChangeKind::Created => &**resource == NAMESPACES,
         ChangeKind::Updated => {
