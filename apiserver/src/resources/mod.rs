@@ -7,11 +7,13 @@
 //! - [`storage`] converts objects to and from their stored bytes. [`settings`] parses the settings of the cluster, such
 //!   as the resources to encrypt.
 //! - [`encoding`] writes a response in the format that the client accepts, and [`status`] turns an error into a Status.
+//! - [`evidence`] puts the failures of pods into words, and into records for the history.
 //! - [`clock`] generates the times, uids and name suffixes of objects.
 
 pub(crate) mod catalog;
 pub(crate) mod clock;
 pub(crate) mod encoding;
+pub(crate) mod evidence;
 pub(crate) mod manifests;
 pub(crate) mod request;
 pub(crate) mod settings;

@@ -42,6 +42,7 @@ use crate::resources::encoding::forms::{self, FormCache};
 use crate::resources::encoding::frames::{self, FrameCache};
 use crate::resources::encoding::reply::ApiResponse;
 use crate::resources::encoding::versions::{self, VersionCache};
+use crate::resources::evidence::budget::EvidenceBudget;
 use crate::resources::settings::LiveSettings;
 use crate::resources::storage::ages::RevisionAges;
 use crate::resources::storage::codec::StorageCodec;
@@ -125,6 +126,8 @@ pub(crate) struct ApiServerState {
     pub(crate) metrics: RequestMetrics,
     pub(crate) turns: WriterLocks,
     pub(crate) ages: RevisionAges,
+    /// For what the nodes report to this server.
+    pub(crate) evidence: Mutex<EvidenceBudget>,
     pub(crate) flow: FlowControl,
     pub(crate) bodies: BodyLimiter,
     pub(crate) settings: ArcSwap<LiveSettings>,
@@ -190,6 +193,7 @@ impl ApiServerState {
             metrics: RequestMetrics::default(),
             turns: WriterLocks::default(),
             ages: RevisionAges::default(),
+            evidence: Mutex::default(),
             flow: FlowControl::new(env.clock.clone()),
             bodies: BodyLimiter::new(config.memory_bytes),
             reviewers: Vec::new(),

@@ -4,6 +4,7 @@ mod abandoned;
 mod admission_manifests;
 mod advisories;
 mod conformance;
+mod evidence;
 mod gates;
 mod growth;
 mod heads;

@@ -13,6 +13,7 @@
 //! | [`volume_backups`], [`volume_operations`] | the state of the backups, moves and restores of volumes |
 //! | [`images`] | the records of pushed images, and the messages that distribute them |
 //! | [`credentials`] | the resources with the records of certificates and revocations |
+//! | [`evidence`] | the logs and the usage that nodes report for the history |
 //! | [`rehearsal`] | the rules for the objects in a copy of a cluster |
 //! | [`releases`] | which releases of Kontiki may run beside this one |
 //! | [`settings`] | the removed settings of a cluster, and the defaults of earlier versions |
@@ -21,6 +22,7 @@
 pub mod credentials;
 pub mod datasets;
 pub mod directories;
+pub mod evidence;
 pub mod ids;
 pub mod images;
 pub mod kept;

@@ -3,6 +3,7 @@
 
 pub(crate) mod administration;
 mod certificates;
+mod evidence;
 pub(crate) mod images;
 mod namespaces;
 mod search;
@@ -23,11 +24,12 @@ use axum::body::Body;
 pub(crate) const PREFIX: &str = "/kontiki/v1/";
 
 /// The endpoints that check the permissions for each object.
-const OF_OBJECTS: [&str; 12] = [
+const OF_OBJECTS: [&str; 13] = [
     "transactions",
     "undelete",
     "revert",
     "changes",
+    "evidence",
     "search",
     "namespaces",
     "namespace-status",
@@ -78,6 +80,7 @@ pub(crate) async fn serve(context: &RequestContext, body: &mut Body) -> ApiResul
         ("GET", "restore-points") => Box::pin(connect::restore_points::report(context)).await?,
         ("GET", "trends") => context.server.metrics.trends.report(context.query.text("node")),
         ("GET", "changes") => history::changes(context).await?,
+        ("POST", "evidence") => Box::pin(evidence::receive(context, body)).await?,
         ("GET", "status") => status::of_cluster(context).await,
         ("GET", "namespace-status") => Box::pin(status::of_namespace(context)).await?,
         ("GET", "store") if context.query.flag("watch") => return Ok(store::stream(context)),

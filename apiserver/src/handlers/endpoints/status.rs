@@ -3,7 +3,7 @@
 
 use crate::filters::authentication::AuthenticationMethod;
 use crate::filters::parties::party;
-use crate::handlers::history::disclosure;
+use crate::handlers::history::{add_recovered, disclosure};
 use crate::handlers::registry::propose::linearizable;
 use crate::resources::status::{ApiError, ApiResult, GroupResource};
 use crate::state::config::NamespaceReader;
@@ -41,6 +41,7 @@ pub(super) async fn of_cluster(context: &RequestContext) -> Tree {
 
     let mut status = host.status(own_client(context)).await;
     disclose(context, &mut status);
+    add_recovered(context, None, &mut status).await;
     status
 }
 
@@ -77,6 +78,7 @@ pub(super) async fn of_namespace(context: &RequestContext) -> ApiResult<Tree> {
     drop(turn);
 
     disclose(context, &mut status);
+    add_recovered(context, Some(namespace), &mut status).await;
     Ok(status)
 }
 

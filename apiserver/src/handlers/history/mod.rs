@@ -6,6 +6,7 @@ mod automatic;
 mod conflicts;
 mod deletions;
 pub(crate) mod disclosure;
+mod evidence;
 mod fields;
 mod horizon;
 mod items;
@@ -16,6 +17,7 @@ mod periods;
 pub(crate) mod reach;
 mod timeline;
 
+pub(crate) use evidence::add_recovered;
 pub(crate) use horizon::HistoryLimit;
 pub(crate) use moment::HistoryPoint;
 pub(crate) use object::{ReportFields, changed_fields, report};

@@ -5,7 +5,9 @@ use super::conflicts::ConflictDetector;
 use super::deletions::DeletionTracer;
 use super::fields::{self, FieldDiff};
 use super::reach::ReadableRevisions;
-use super::{HistoryPoint, automatic, described, hides_automatic, limit, since, unreadable, view_at};
+use super::{
+    HistoryPoint, automatic, described, evidence, hides_automatic, limit, since, unreadable, view_at,
+};
 use crate::filters::bodies::weight;
 use crate::resources::catalog::ServedKind;
 use crate::resources::encoding::negotiate::PLAIN;
@@ -57,8 +59,9 @@ pub(crate) async fn report(context: &RequestContext, kind: &Arc<ServedKind>) -> 
             "versions" => object.versions(reader),
             "diff" => object.diff(reader),
             "blame" => object.blame(reader),
+            "evidence" => evidence::report(context, reader, &object.key, &object.reach),
             _ => Err(ApiError::BadRequest(
-                "the parameter history must be versions, diff or blame".into(),
+                "the parameter history must be versions, diff, blame or evidence".into(),
             )),
         }?;
 

@@ -10,7 +10,7 @@ use crate::state::context::RequestContext;
 use access::rbac::RequestAttributes;
 use json_tree::json;
 use mvcc::{Key, Revision};
-use raft_store::history::{HistoryReader, HistoryRecord};
+use raft_store::history::{EVIDENCE, HistoryReader, HistoryRecord};
 use schema::Tree;
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -95,7 +95,8 @@ fn page(context: &RequestContext, reader: &HistoryReader) -> ApiResult<Tree> {
         examined += 1;
         let place = if &**resource == "namespaces" { name } else { own };
 
-        if (namespace.is_empty() || **place == *namespace)
+        if &**resource != EVIDENCE
+            && (namespace.is_empty() || **place == *namespace)
             && !(hides && automatic::in_timeline(resource, record.origin.as_deref()))
             && sight.includes(record).map_err(std::io::Error::other)?
         {

@@ -18,6 +18,7 @@ use jiff::Timestamp;
 use json_tree::json;
 use memchr::memmem::Finder;
 use mvcc::{Entry, Key, ObjectBytes, Revision, StoredObject};
+use raft_store::history::EVIDENCE;
 use schema::Tree;
 use schema::budget::{OBJECT, TreeLimitError};
 use serde::Deserialize;
@@ -124,6 +125,12 @@ impl StorageCodec {
         Ok(self.sealed(printed.into_object(key, version, &stored, attributes)))
     }
 
+    /// Encodes a record of evidence, which has no kind.
+    pub(crate) fn evidence(&self, key: Key, tree: &Tree) -> StoredObject {
+        let printed = PrintedObject::of("{\"metadata\":", tree);
+        self.sealed(printed.into_object(key, "v1".into(), tree, Vec::new()))
+    }
+
     /// Sets the resources that are encrypted besides Secrets.
     pub fn encrypt(&self, resources: BTreeSet<String>) {
         self.encrypted.store(Arc::new(resources));
@@ -135,7 +142,7 @@ impl StorageCodec {
 
         self.keyring
             .as_deref()
-            .filter(|_| &*key.resource == "secrets" || is_chosen())
+            .filter(|_| ["secrets", EVIDENCE].contains(&&*key.resource) || is_chosen())
     }
 
     fn sealed(&self, object: StoredObject) -> StoredObject {

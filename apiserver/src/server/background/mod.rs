@@ -6,6 +6,7 @@ mod ages;
 mod api_services;
 pub(crate) mod bootstrap;
 mod caches;
+mod evidence;
 mod expiry;
 mod flow_objects;
 mod flow_table;
@@ -39,6 +40,7 @@ pub(crate) fn start(server: &Arc<ApiServerState>) {
 
     api_services::start(server);
     spawn(server, "event-expiry", expiry::run);
+    spawn(server, "evidence", evidence::run);
     spawn(server, "settings", settings::run);
     spawn(server, "admission-manifests", admission_manifests::run);
     spawn(server, "revision-ages", ages::run);
