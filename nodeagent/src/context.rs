@@ -11,6 +11,7 @@ use crate::AgentOptions;
 use crate::cgroups::Cgroups;
 use crate::container::downward::DownwardValues;
 use crate::events::NodeEventRecorder;
+use crate::evidence::EvidenceSender;
 use crate::host::facts::HostFacts;
 use crate::images::ImagePuller;
 use crate::locks::KeyedLocks;
@@ -38,6 +39,7 @@ pub struct AgentContext {
     pub objects: PodObjectCache,
     pub images: ImagePuller,
     pub recorder: NodeEventRecorder,
+    pub evidence: EvidenceSender,
     pub facts: HostFacts,
     pub cgroups: Arc<Cgroups>,
     pub gates: watch::Sender<NodeGates>,

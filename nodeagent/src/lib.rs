@@ -16,6 +16,7 @@
 //! | `volumes`, `hardware`, `registration` | the volumes and devices of a container, and the registration of their drivers |
 //! | `gates` | the feature gates of the cluster |
 //! | `context` | the state that all workers share |
+//! | `evidence` | the logs and the peak usage that outlive a pod |
 //! | `container`, `probe`, [`logs`], `host` | the configuration, probes and logs of a container; facts about the host |
 //! | `options` | the settings that the caller passes in |
 //! | `images`, `pause`, `plugins`, [`runtime`] | images, and the clients of the container runtime and of drivers |
@@ -30,6 +31,7 @@ pub mod check;
 mod container;
 mod context;
 mod events;
+mod evidence;
 mod gates;
 pub mod grpc;
 mod hardware;
@@ -94,6 +96,7 @@ use tokio_util::sync::CancellationToken;
 use cgroups::{CgroupDriver, Cgroups};
 use context::AgentContext;
 use events::NodeEventRecorder;
+use evidence::EvidenceSender;
 use host::facts::HostFacts;
 use images::{ImagePuller, ImageSettings};
 use objects::PodObjectCache;
@@ -285,6 +288,9 @@ async fn run_tasks(
             )
         }),
         retried("usage", || options.metrics.clone().run_cpu_sampler(stop.clone())),
+        retried("peak-usage", || {
+            evidence::peaks::run(&context.cgroups, pods, &context.evidence)
+        }),
         retried("eviction", || pressure::evict::run(context, pods)),
         retried("pushed-images", || context.images.release_pushed()),
         retried("cpu-sets", || hardware::cpusets::run(context)),
@@ -359,6 +365,7 @@ async fn build_context(
     let runtime_name = runtime_name(runtime.as_ref()).await;
     let client = ::controller_runtime::Client::new(transport.clone());
     let objects = PodObjectCache::new(client.clone(), shutdown.clone());
+    let evidence = EvidenceSender::new(client.clone());
     let recorder = NodeEventRecorder::new(client, options.node_name.clone());
     let state = StateDb::open(&options.state_dir()).await;
     let facts = HostFacts::read(&options);
@@ -417,6 +424,7 @@ async fn build_context(
         objects,
         images,
         recorder,
+        evidence,
         facts,
         cgroups,
         gates,

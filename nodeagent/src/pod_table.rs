@@ -192,6 +192,12 @@ impl PodTable {
             .await;
     }
 
+    /// Returns the uid of the object that shows a pod in the API.
+    pub(crate) fn object_uid(&self, uid: &str) -> Option<String> {
+        let pods = self.entries.read().expect("no panic while held");
+        pods.get(uid)?.desired.borrow().object.clone()
+    }
+
     /// Returns the pod with this uid.
     pub(crate) fn get(&self, uid: &str) -> Option<Arc<Pod>> {
         let pods = self.entries.read().expect("no panic while held");

@@ -1,4 +1,4 @@
-//! Time limits for requests to the API server. A server that hangs or has lost its power never answers, and a task that
+//! When to give up a request to the API server. A server that hangs or has lost its power never answers, and a task that
 //! waits for it would not reach the other servers.
 //!
 //! Upstream: `k8s.io/client-go/rest`.
@@ -10,6 +10,9 @@ pub const SHORT: Duration = Duration::from_secs(10);
 /// The limit for other writes. A webhook may take 30 seconds.
 pub const LONG: Duration = Duration::from_secs(35);
 
+pub const CONFLICT: u16 = 409;
+const TOO_MANY_REQUESTS: u16 = 429;
+
 /// Fails if `request` takes longer than `limit`. A write may still happen after that.
 pub async fn within<T>(
     limit: Duration,
@@ -18,4 +21,16 @@ pub async fn within<T>(
     tokio::time::timeout(limit, request)
         .await
         .map_err(|elapsed| kube::Error::Service(elapsed.into()))?
+}
+
+/// Whether the same request would be refused again.
+pub fn is_refused(error: &kube::Error) -> bool {
+    let kube::Error::Api(status) = error else {
+        return false;
+    };
+
+    let is_client_error = (400..500).contains(&status.code);
+    let is_temporary = matches!(status.code, CONFLICT | TOO_MANY_REQUESTS);
+
+    is_client_error && !is_temporary
 }

@@ -60,6 +60,7 @@ const MIRRORS: [(&str, &[&str]); 6] = [
         &[
             "check",
             "context",
+            "evidence",
             "grpc",
             "leftovers",
             "locks",

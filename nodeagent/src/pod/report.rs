@@ -15,7 +15,7 @@ use tokio::sync::watch;
 
 use super::resize;
 use crate::model::spec;
-use crate::request;
+use crate::request::{self, CONFLICT, is_refused};
 
 /// Pause after a failed request.
 const RETRY: Duration = Duration::from_secs(2);
@@ -23,8 +23,6 @@ const RETRY: Duration = Duration::from_secs(2);
 const REPEAT: Duration = Duration::from_millis(250);
 
 const NOT_FOUND: u16 = 404;
-const CONFLICT: u16 = 409;
-const TOO_MANY_REQUESTS: u16 = 429;
 
 /// The desired state of the pod's object.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -141,18 +139,6 @@ async fn send(client: &Client, pod: &Pod, report: &PodStatusReport) -> Result<Se
         Err(error) if !is_gone(&error) => Err(error),
         _ => Ok(SendOutcome::Deleted),
     }
-}
-
-/// Whether the same request would be refused again.
-fn is_refused(error: &kube::Error) -> bool {
-    let kube::Error::Api(status) = error else {
-        return false;
-    };
-
-    let is_client_error = (400..500).contains(&status.code);
-    let is_temporary = matches!(status.code, CONFLICT | TOO_MANY_REQUESTS);
-
-    is_client_error && !is_temporary
 }
 
 /// Whether the object no longer exists. Another object with the same name counts as well.

@@ -266,6 +266,7 @@ impl PodWorker {
                 match observe(&self.context, &pod, &mut self.cache).await {
                     Ok(observed) => {
                         stale = false;
+                        self.save_logs(&observed);
                         self.observed = Arc::new(observed);
                         let known = Arc::clone(&self.observed);
 
@@ -324,6 +325,16 @@ impl PodWorker {
                 stale |= self.on_update(update);
             }
         }
+    }
+
+    /// Must precede the next plan, which may remove the logs.
+    fn save_logs(&self, observed: &RuntimePod) {
+        let desired = self.desired.borrow().clone();
+        let forced = forced_failure(&desired, &self.worker_state, &self.status, Timestamp::now());
+
+        self.context
+            .evidence
+            .save_logs(&desired, forced.is_some(), &self.observed, observed);
     }
 
     /// Whether an event of the runtime can wait for the observation after the sync. Each end of a container or a sandbox causes

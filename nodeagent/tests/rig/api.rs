@@ -178,6 +178,11 @@ impl Api {
             return reply(StatusCode::CREATED, &review(&body["spec"]));
         }
 
+        if parts.method == Method::POST && path == api_objects::evidence::PATH {
+            let report = json!({"metadata": {"name": self.next().to_string()}, "report": body});
+            return reply(StatusCode::OK, &self.put(&path, report));
+        }
+
         let object = path.strip_suffix("/status").unwrap_or(&path).to_owned();
 
         match parts.method {
