@@ -1,6 +1,7 @@
 //! `kontiki history`, `diff` and `blame`: who has changed an object, when, and in which fields.
 
 mod changes;
+pub(super) mod evidence;
 
 use clap::Args;
 use command::failure::{Failure, FailureCode};
@@ -24,7 +25,7 @@ pub(super) struct HistoryArgs {
     /// Number of changes to show, the newest first.
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u16).range(1..=1000))]
     limit: u16,
-    /// Also show the automatic writes, such as those of the status. JSON always has them.
+    /// Also show the automatic writes, such as those of the status, and all kept lines of logs. JSON always has them.
     #[arg(long)]
     all: bool,
     #[command(flatten)]
@@ -89,7 +90,9 @@ impl HistoryArgs {
                 ("limit", &self.limit.to_string()),
             ];
 
-            let report = api.get(&self.object.find_one(api).await?.path(), &query).await?;
+            let path = self.object.find_one(api).await?.path();
+            let mut report = api.get(&path, &query).await?;
+            evidence::add(api, &path, self.limit, &mut report).await?;
 
             let row = |version: &Value| {
                 let how = format!("{} {}", cell(&version["client"]), cell(&version["request"]));
@@ -99,7 +102,7 @@ impl HistoryArgs {
                     time(&version["time"]),
                     changes::user(version),
                     how,
-                    summary(version),
+                    evidence::of_version(&report, version).unwrap_or_else(|| summary(version)),
                 ]
             };
 
@@ -108,7 +111,8 @@ impl HistoryArgs {
                 items(&report["versions"]).iter().map(row),
             );
 
-            self.output.print(&report, &(text + &notes(&report)))
+            let story = evidence::story(&report, self.all);
+            self.output.print(&report, &(text + &story + &notes(&report)))
         })
     }
 }

@@ -16,6 +16,7 @@ use netproxy::views::{items, text};
 use serde::Deserialize as _;
 use values::command_line;
 
+use super::history::evidence;
 use super::member::{self, ConnectionFlags, OutputFormat};
 use super::table;
 
@@ -225,6 +226,7 @@ fn page(status: &Value) -> Result<String, Failure> {
 
     let is_cut = incidents.len() > INCIDENTS_SHOWN_MAX;
     lines.extend(is_cut.then(|| format!("\n-o json shows all {} findings", findings.len())));
+    lines.extend(evidence::recovered(status));
     Ok(lines.join("\n"))
 }
 

@@ -247,7 +247,12 @@ given_a_cluster_with_troubles() {
     run_busybox reader '{"spec": {"containers": [{"name": "reader", "volumeMounts": [{"name": "files", "mountPath": "/files"}]}],
         "volumes": [{"name": "files", "configMap": {"name": "files"}}]}}'
     kubectl create service clusterip web --tcp 80
+    kubectl create job invoices --image busybox:1.36 --dry-run=client -o json -- sh -c 'echo cannot reach the database; exit 7' |
+        kubectl patch --local -f - -p '{"spec": {"backoffLimit": 0}}' -o json | kubectl create -f -
     kubectl wait --for=condition=Ready pod/client --timeout=120s
+    kubectl wait --for=condition=Failed job/invoices --timeout=120s
+    kubectl delete pods -l job-name=invoices
+    until kontiki history job/invoices | grep 'the Job failed' >/dev/null; do sleep 0.2; done
     until kubectl events --for pod/large | grep 'Insufficient cpu' >/dev/null; do sleep 0.2; done
     until kubectl events --for pod/reader | grep FailedMount >/dev/null; do sleep 0.2; done
     until kubectl get endpointslices -o name | grep /web- >/dev/null; do sleep 0.2; done
