@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 
 use clap::{ArgMatches, Command, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
-use command::failure::Failure;
+use command::failure::{Failure, FailureCode};
 use kontiki_cluster::config::files::HostSettings;
 
 mod about;
@@ -199,15 +199,37 @@ impl Cli {
     /// # Errors
     /// A configuration file or a variable is invalid.
     pub fn read() -> Result<Self, Failure> {
+        Self::parse_own(|error| error.exit())
+    }
+
+    fn parse_own(refused: fn(clap::Error) -> Failure) -> Result<Self, Failure> {
         let mut words: Vec<OsString> = std::env::args_os().collect();
-        let mut matches = help::grouped(Self::command()).get_matches_from(&words);
+        let mut matches = help::grouped(Self::command())
+            .try_get_matches_from(&words)
+            .map_err(refused)?;
 
         if let Some((name @ ("server" | "agent" | "witness"), command)) = matches.subcommand() {
             words.extend(configured(name, command)?);
-            matches = Self::command().get_matches_from(&words);
+            matches = Self::command().try_get_matches_from(&words).map_err(refused)?;
         }
 
-        Ok(Self::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()))
+        Self::from_arg_matches(&matches).map_err(refused)
+    }
+
+    /// Reads the configuration of this server or agent and the files that it names, as its next start would. Nothing is applied.
+    fn check_files() -> Result<(), Failure> {
+        let parsed = Self::parse_own(|error| {
+            // The usage follows after an empty line.
+            let text = error.to_string();
+            let message = text.split("\n\n").next().unwrap_or_default();
+            Failure::new(FailureCode::Usage, message.trim_start_matches("error: "))
+        });
+
+        match parsed?.verb {
+            CliVerb::Server(server) => server.check_files(),
+            CliVerb::Agent(agent) => agent.check_files(),
+            _ => Ok(()),
+        }
     }
 
     /// Runs the command.

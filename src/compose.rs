@@ -64,6 +64,7 @@ pub use agent::{AgentConfig, AgentHandle};
 pub use audit::AuditConfig;
 pub use for_tests::TestServer;
 pub use host_watch::HostWatch;
+pub use kubelet::check_host;
 pub use node::{NodeConfig, NodeProfile};
 
 /// The configuration of a server.

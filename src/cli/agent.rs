@@ -72,6 +72,23 @@ impl AgentArgs {
         self.serve().map_err(with_fix)
     }
 
+    /// Reads the files that [`Self::serve`] reads, and that the parsers of the flags have not.
+    pub(super) fn check_files(&self) -> Result<(), Failure> {
+        if !self.token.is_streamed() {
+            self.join()?;
+        }
+
+        self.kubelet.check()?;
+        self.worker.check_files()
+    }
+
+    fn join(&self) -> Result<Option<JoinTarget>, Failure> {
+        match &self.join {
+            Some(url) => JoinTarget::new(url, &self.token.read("agent")?).map(Some),
+            None => Ok(None),
+        }
+    }
+
     fn serve(self) -> Result<(), Failure> {
         self.kubelet.check()?;
 
@@ -81,11 +98,7 @@ impl AgentArgs {
                 .fix("run it with sudo; for tests: kontiki dev"));
         }
 
-        let join = match &self.join {
-            Some(url) => Some(JoinTarget::new(url, &self.token.read("agent")?)?),
-            None => None,
-        };
-
+        let join = self.join()?;
         node_image::prepare()?;
         let inputs = self.files.inputs();
 

@@ -20,7 +20,7 @@ use node_problems::NodeProblems;
 use nodeagent::{KubeletConfiguration, MAX_PODS, ReservedResources};
 use values::quantity::Quantity;
 
-use crate::compose::{NodeConfig, NodeProfile};
+use crate::compose::{NodeConfig, NodeProfile, check_host};
 
 const EFFECTS: [&str; 3] = ["NoSchedule", "PreferNoSchedule", "NoExecute"];
 
@@ -118,6 +118,13 @@ impl NodeFlags {
             problems: NodeProblems::default(),
             image_advice: None,
         }
+    }
+
+    /// Reads the files for images, and those that the KubeletConfiguration names.
+    pub(super) fn check_files(&self) -> Result<(), Failure> {
+        let profile = self.profile();
+        profile.images.read().step("cannot use the settings for images")?;
+        check_host(&profile.kubelet)
     }
 
     /// The parts of the network that run. Another CNI plugin enforces policies itself.

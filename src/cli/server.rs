@@ -108,6 +108,21 @@ impl ServerArgs {
         self.serve().map_err(with_fix)
     }
 
+    /// Reads the files that [`Self::serve`] reads, and that the parsers of the flags have not.
+    pub(super) fn check_files(self) -> Result<(), Failure> {
+        if self.join.is_some() && !self.token.is_streamed() {
+            self.join()?;
+        }
+
+        if !self.no_agent {
+            self.worker.check_files()?;
+        }
+
+        self.access.read()?;
+        self.extras.options().given.admission()?;
+        self.audit.options().check()
+    }
+
     fn serve(self) -> Result<(), Failure> {
         let join = self.join()?;
 

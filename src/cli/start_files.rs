@@ -1,13 +1,16 @@
-//! The files that `kontiki server` and `kontiki agent` read only at their start, so that a later change can be reported.
+//! The files that `kontiki server` and `kontiki agent` read only at their start, so that a later change can be reported, and
+//! checked.
 
 use std::collections::BTreeMap;
+use std::os::unix::fs::FileTypeExt as _;
 use std::path::{Path, PathBuf};
 
 use clap::{ArgMatches, Args, Command, FromArgMatches};
 use json_tree::Value;
-use kontiki_cluster::config::files::HostSettings;
-use kontiki_cluster::host_watch::StartInputs;
+use kontiki_cluster::config::files::{self, HostSettings};
+use kontiki_cluster::host_watch::{StartInputs, StartTrial};
 
+use super::Cli;
 use super::images::REGISTRIES;
 
 /// The ids of the flags that name such files.
@@ -39,6 +42,9 @@ const REFERENCES: [&str; 8] = [
     "keyFile",
 ];
 
+/// The keys that name what is followed while the process runs. A change needs no restart, but may prevent one.
+const FOLLOWED: [&str; 3] = ["resolvConf", "staticManifestsDir", "tokenFile"];
+
 /// An AdmissionConfiguration names the file of a plugin, that names a kubeconfig, and that names certificates.
 const REFERENCE_DEPTH_MAX: usize = 3;
 /// Settings that users remove after the join.
@@ -50,6 +56,7 @@ const JOIN_SETTINGS: [&str; 3] = ["join", "token", "token-file"];
 pub(super) struct StartFiles {
     config: Option<PathBuf>,
     named: Vec<PathBuf>,
+    token: Option<PathBuf>,
 }
 
 impl StartFiles {
@@ -66,13 +73,40 @@ impl StartFiles {
         inputs.value(&name, move || settings(config.as_deref()));
 
         for file in &self.named {
-            for path in with_references(file, REFERENCE_DEPTH_MAX) {
+            for path in with_references(file, &REFERENCES, REFERENCE_DEPTH_MAX) {
                 inputs.file(path);
             }
         }
 
+        if !self.named.iter().chain(&self.config).any(|path| is_pipe(path)) {
+            inputs.trial = Some(StartTrial::new(self.all(), Cli::check_files));
+        }
+
         inputs
     }
+
+    /// The files and folders that can keep the process from starting.
+    fn all(&self) -> Vec<PathBuf> {
+        let keys = [REFERENCES.as_slice(), &FOLLOWED].concat();
+
+        let mut paths = match &self.config {
+            Some(file) => vec![file.clone()],
+            None => files::default_paths().into(),
+        };
+
+        paths.extend(self.token.clone());
+
+        for file in &self.named {
+            paths.extend(with_references(file, &keys, REFERENCE_DEPTH_MAX));
+        }
+
+        paths
+    }
+}
+
+/// The content of a pipe belongs to its first reader.
+pub(super) fn is_pipe(path: &Path) -> bool {
+    path.metadata().is_ok_and(|file| file.file_type().is_fifo())
 }
 
 impl FromArgMatches for StartFiles {
@@ -88,6 +122,7 @@ impl FromArgMatches for StartFiles {
         Ok(Self {
             config: path("config"),
             named,
+            token: path("token_file"),
         })
     }
 
@@ -122,8 +157,8 @@ fn settings(config: Option<&Path>) -> Option<BTreeMap<String, Vec<String>>> {
     Some(values)
 }
 
-/// A file, and the existing files that it names.
-fn with_references(file: &Path, depth: usize) -> Vec<PathBuf> {
+/// A file, and the existing files and folders that it names with `keys`.
+fn with_references(file: &Path, keys: &[&str], depth: usize) -> Vec<PathBuf> {
     let mut files = vec![file.to_owned()];
 
     // The content of a pipe belongs to the flag.
@@ -133,23 +168,27 @@ fn with_references(file: &Path, depth: usize) -> Vec<PathBuf> {
 
     let tree = apiserver::read_yaml(file).unwrap_or_default();
 
-    for reference in references(&tree) {
+    for (key, reference) in references(&tree, keys) {
         let path = file.parent().unwrap_or(file).join(reference);
 
-        if path.is_file() {
-            files.extend(with_references(&path, depth - 1));
+        // A `path` may also be that of a URL, such as `/`.
+        if path.is_file() || (path.is_dir() && FOLLOWED.contains(&key) && !reference.is_empty()) {
+            files.extend(with_references(&path, keys, depth - 1));
         }
     }
 
     files
 }
 
-fn references(tree: &Value) -> Vec<&str> {
+/// The values of `keys` at any depth, each with its key.
+fn references<'a>(tree: &'a Value, keys: &[&'a str]) -> Vec<(&'a str, &'a str)> {
+    let below = |value| references(value, keys);
+
     match tree {
-        Value::Array(items) => items.iter().flat_map(references).collect(),
+        Value::Array(items) => items.iter().flat_map(below).collect(),
         Value::Object(fields) => {
-            let own = REFERENCES.into_iter().filter_map(|key| tree[key].as_str());
-            own.chain(fields.values().flat_map(references)).collect()
+            let own = keys.iter().filter_map(|key| Some((*key, tree[*key].as_str()?)));
+            own.chain(fields.values().flat_map(below)).collect()
         }
         _ => Vec::new(),
     }
@@ -160,7 +199,6 @@ mod tests {
     use clap::CommandFactory as _;
 
     use super::*;
-    use crate::cli::Cli;
 
     #[test]
     fn each_flag_for_a_file_is_watched_or_known_to_need_no_watch() {
@@ -196,7 +234,7 @@ mod tests {
         }
 
         assert_eq!(
-            with_references(&path("authorization.yaml"), REFERENCE_DEPTH_MAX),
+            with_references(&path("authorization.yaml"), &REFERENCES, REFERENCE_DEPTH_MAX),
             files.map(|(name, _)| path(name))
         );
     }

@@ -15,6 +15,7 @@ use kontiki_host::role::ServiceRole;
 use values::command_line;
 
 use super::member::{ConnectionFlags, OutputFormat};
+use super::start_files::is_pipe;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum TokenVerb {
@@ -206,6 +207,13 @@ pub(super) struct TokenFlags {
 impl TokenFlags {
     pub(super) fn is_given(&self) -> bool {
         self.token.is_some() || self.token_file.is_some()
+    }
+
+    /// Whether the token comes from standard input or a pipe, which can be read only once.
+    pub(super) fn is_streamed(&self) -> bool {
+        self.token_file
+            .as_ref()
+            .is_some_and(|path| path.as_os_str() == "-" || is_pipe(path))
     }
 
     /// Reads the token. `role` is the `--role` with which one is created.

@@ -23,6 +23,15 @@ pub struct AuditConfig {
 }
 
 impl AuditConfig {
+    /// Reads the policy and the kubeconfig of the webhook, and opens no log.
+    ///
+    /// # Errors
+    /// A server would not start with them.
+    pub fn check(mut self) -> Result<(), Failure> {
+        self.disabled = true;
+        self.open(None).map(drop)
+    }
+
     pub(super) fn open(&self, data_dir: Option<&Path>) -> Result<Option<apiserver::Auditor>, Failure> {
         // A broken policy is an error also if nothing is recorded.
         let policy = self

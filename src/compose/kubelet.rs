@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use command::failure::{Failure, FailureCode, FailureContext};
 use kinds::FeatureGates;
 use kinds::gates::GatedBehavior;
-use nodeagent::{AgentOptions, MAX_PODS, NodeGates};
+use nodeagent::{AgentOptions, KubeletConfiguration, MAX_PODS, NodeGates};
 use values::resolv_conf::ResolvConf;
 
 /// The table of swap devices.
@@ -39,9 +39,7 @@ pub(super) fn apply(options: &mut AgentOptions) -> Result<Option<PathBuf>, Failu
         }
     }
 
-    if options.kubelet.fail_swap_on {
-        check_swap(Path::new(SWAPS))?;
-    }
+    check_host(&options.kubelet)?;
 
     let own = options.listen.ip();
 
@@ -92,8 +90,29 @@ pub(super) fn apply(options: &mut AgentOptions) -> Result<Option<PathBuf>, Failu
         return Ok(None);
     }
 
-    check_resolv_conf(&path)?;
+    if ResolvConf::parse(&read_resolv_conf(&path)?).servers.is_empty() {
+        tracing::warn!(file = %path.display(), "resolvConf names no name server, the cluster's DNS asks those of the host");
+    }
+
     Ok(Some(path))
+}
+
+/// Checks the fields that depend on the host.
+///
+/// # Errors
+/// The host has swap that is not allowed, or lacks the file of `resolvConf`.
+pub fn check_host(kubelet: &KubeletConfiguration) -> Result<(), Failure> {
+    if kubelet.fail_swap_on {
+        check_swap(Path::new(SWAPS))?;
+    }
+
+    if let Some(path) = &kubelet.resolv_conf
+        && !path.as_os_str().is_empty()
+    {
+        read_resolv_conf(path)?;
+    }
+
+    Ok(())
 }
 
 /// The memory that pods may not use on the node of a server, unless the administrator has reserved some. Pods that fill the host
@@ -171,20 +190,14 @@ fn limit_pods(options: &mut AgentOptions) {
     }
 }
 
-fn check_resolv_conf(path: &Path) -> Result<(), Failure> {
-    let content = std::fs::read(path).map_err(|error| {
+fn read_resolv_conf(path: &Path) -> Result<Vec<u8>, Failure> {
+    std::fs::read(path).map_err(|error| {
         unfit(format!(
             "cannot read {}, the file of resolvConf: {error}",
             path.display()
         ))
         .fix("correct the field, or remove it to use /etc/resolv.conf")
-    })?;
-
-    if ResolvConf::parse(&content).servers.is_empty() {
-        tracing::warn!(file = %path.display(), "resolvConf names no name server, the cluster's DNS asks those of the host");
-    }
-
-    Ok(())
+    })
 }
 
 #[cfg(test)]

@@ -241,14 +241,9 @@ fn read_files(folder: &Path) -> Result<FileTexts, ConfigFileError> {
 
     let mut texts = FileTexts::new();
 
-    for entry in std::fs::read_dir(folder).map_err(unreadable)? {
-        let path = entry.map_err(unreadable)?.path();
-        let extension = path.extension().unwrap_or_default().to_ascii_lowercase();
-
-        if matches!(extension.to_str(), Some("yaml" | "yml" | "json")) && !path.is_dir() {
-            let text = text_file::read(&path)?;
-            texts.insert(path, text);
-        }
+    for path in text_file::in_folder(folder, text_file::YAML_OR_JSON).map_err(unreadable)? {
+        let text = text_file::read(&path)?;
+        texts.insert(path, text);
     }
 
     Ok(texts)
@@ -277,6 +272,11 @@ mod tests {
         let mut manifests = AdmissionManifests::default();
         manifests.add("MutatingAdmissionWebhook", root.path()).unwrap();
         let folder = manifests.folders().next().unwrap();
+        assert!(!folder.reload().unwrap());
+
+        // The attributes that macOS has copied, and the lock of Emacs.
+        std::fs::write(root.path().join("._a.yaml"), b"\0\x05\x16\x07").unwrap();
+        std::os::unix::fs::symlink("root@host.1", root.path().join(".#a.yaml")).unwrap();
         assert!(!folder.reload().unwrap());
 
         std::fs::write(&file, "kind: [").unwrap();

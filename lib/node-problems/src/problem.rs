@@ -70,6 +70,11 @@ impl NodeProblem {
         self.wording().1
     }
 
+    /// Whether its advice is a restart, which must not be given to a host that would stay down.
+    pub(crate) fn advises_restart(self) -> bool {
+        matches!(self, Self::HostChanged | Self::HostShrunk | Self::RouteChanged)
+    }
+
     fn wording(self) -> (&'static str, &'static str) {
         match self {
             Self::DiskFull => ("is nearly full", FREE_SPACE),
@@ -112,7 +117,7 @@ impl NodeProblem {
             Self::HostShrunk => ("has less than it had at its start", RESTART),
             Self::HostUnfit => (
                 "would not start again",
-                "undo the change, or adapt the setting on its host",
+                "correct that on its host before it restarts",
             ),
             Self::AddressLost => (
                 "has lost its address",

@@ -53,11 +53,12 @@ impl NodeProblems {
 
         let detail = details.join(", ");
 
-        if self.reported().get(&problem) != Some(&detail) {
+        let earlier = self.reported().remove(&problem);
+        self.set(problem, Some(detail.clone()));
+
+        if self.reported().remove(&problem) != earlier {
             tracing::warn!(detail, fix = problem.fix(), "this host {}", problem.state());
         }
-
-        self.set(problem, Some(detail));
     }
 
     /// The problems that have lasted and have not ended, each with its detail.
@@ -100,10 +101,11 @@ impl NodeProblems {
     }
 
     fn reported_at(&self, now: Instant) -> BTreeMap<NodeProblem, String> {
-        self.0
-            .lock()
-            .iter()
-            .filter(|(_, open)| open.is_reported(now))
+        let all = self.0.lock();
+        let would_start = !all.contains_key(&NodeProblem::HostUnfit);
+
+        all.iter()
+            .filter(|(problem, open)| open.is_reported(now) && (would_start || !problem.advises_restart()))
             .map(|(problem, open)| (*problem, open.detail.clone()))
             .collect()
     }
@@ -152,6 +154,20 @@ mod tests {
                 "{failures:?} {asked}"
             );
         }
+    }
+
+    #[test]
+    fn a_restart_is_not_advised_while_the_host_would_not_start() {
+        let problems = NodeProblems::default();
+        let reported = || problems.reported().into_keys().collect::<Vec<_>>();
+
+        for problem in [NodeProblem::HostChanged, NodeProblem::HostUnfit] {
+            problems.set(problem, Some("config.yaml".to_owned()));
+            assert_eq!(reported(), [problem]);
+        }
+
+        problems.set(NodeProblem::HostUnfit, None);
+        assert_eq!(reported(), [NodeProblem::HostChanged]);
     }
 
     #[test]

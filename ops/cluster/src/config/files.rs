@@ -21,6 +21,8 @@ use super::k3s::{self, texts};
 
 /// The directory of the files that are read without `--config`: config.yaml, then config.d/*.yaml in alphabetical order.
 const DIR: &str = "/etc/kontiki";
+const MAIN_FILE: &str = "config.yaml";
+const DROP_INS: &str = "config.d";
 /// The key below which the settings of the cluster are.
 const CLUSTER: &str = "cluster";
 const CLUSTER_KEYS: &str = "cluster-cidr service-cidr cluster-dns cluster-domain pod-encryption";
@@ -418,11 +420,16 @@ fn known<'a>(server: &'a Command, name: &str) -> Result<&'a Arg, KeyError> {
     }
 }
 
+/// The file and the folder that are read without `--config`.
+pub fn default_paths() -> [PathBuf; 2] {
+    [MAIN_FILE, DROP_INS].map(|name| Path::new(DIR).join(name))
+}
+
 /// The configuration files in a directory, in the order in which they are read.
 fn present(dir: &Path) -> std::io::Result<Vec<PathBuf>> {
-    let main = dir.join("config.yaml");
+    let main = dir.join(MAIN_FILE);
 
-    let mut files = match text_file::in_folder(&dir.join("config.d"), text_file::YAML) {
+    let mut files = match text_file::in_folder(&dir.join(DROP_INS), text_file::YAML) {
         Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
         files => files?,
     };

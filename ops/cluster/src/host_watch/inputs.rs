@@ -13,19 +13,25 @@ use std::time::Duration;
 
 use node_problems::{NodeProblem, NodeProblems};
 
+use super::StartTrial;
+
 const SAMPLE_EVERY: Duration = Duration::from_secs(10);
 /// Of a longer file, such as a program, the beginning and the length are compared.
 const COMPARED_BYTES_MAX: u64 = 1 << 20;
-/// The problems that only this module records.
+/// The problems that only this module records. The first one hides the others.
 const PROBLEMS: [NodeProblem; 3] = [
+    NodeProblem::HostUnfit,
     NodeProblem::HostChanged,
     NodeProblem::HostShrunk,
-    NodeProblem::HostUnfit,
 ];
 
 /// The things that a process has read at its start.
 #[derive(Default)]
-pub struct StartInputs(Vec<StartInput>);
+pub struct StartInputs {
+    compared: Vec<StartInput>,
+    /// Checks the files among them.
+    pub trial: Option<StartTrial>,
+}
 
 struct StartInput {
     /// As users know it, such as `the MTU` or the path of a file.
@@ -37,7 +43,7 @@ struct StartInput {
 }
 
 /// What changes when a file is written or replaced: the inode, the length and the time of the last change.
-type FileStamp = (u64, u64, i64, i64);
+pub(super) type FileStamp = (u64, u64, i64, i64);
 
 impl StartInputs {
     /// Adds a value that takes effect at the next start.
@@ -58,7 +64,7 @@ impl StartInputs {
         let path: PathBuf = path.into();
         let name = path.display().to_string();
 
-        if self.0.iter().any(|known| known.name == name) {
+        if self.compared.iter().any(|known| known.name == name) {
             return;
         }
 
@@ -101,7 +107,7 @@ impl StartInputs {
     }
 
     fn add(&mut self, name: &str, compare: impl FnMut() -> Option<NodeProblem> + Send + 'static) {
-        self.0.push(StartInput {
+        self.compared.push(StartInput {
             name: name.to_owned(),
             compare: Box::new(compare),
             last: None,
@@ -138,7 +144,7 @@ impl StartInputs {
     fn sample(&mut self) -> BTreeMap<NodeProblem, Vec<String>> {
         let mut changes = BTreeMap::<_, Vec<_>>::new();
 
-        for input in &mut self.0 {
+        for input in &mut self.compared {
             let found = (input.compare)();
             let earlier = std::mem::replace(&mut input.last, found);
 
@@ -149,11 +155,19 @@ impl StartInputs {
             }
         }
 
+        let has_changed = self.compared.iter().any(|input| input.last.is_some());
+
+        if let Some(trial) = &mut self.trial
+            && let Some(error) = trial.lasting_error(has_changed)
+        {
+            changes.entry(NodeProblem::HostUnfit).or_default().push(error);
+        }
+
         changes
     }
 }
 
-fn stamp(path: &Path) -> Option<FileStamp> {
+pub(super) fn stamp(path: &Path) -> Option<FileStamp> {
     let file = path.metadata().ok()?;
 
     Some((file.ino(), file.len(), file.ctime(), file.ctime_nsec()))
