@@ -79,3 +79,4 @@ pub use state::context::Fence;
 pub use state::images::{ImageEndpoints, ImageRequest};
 pub use state::local::LoopbackClient;
 pub use state::options::{AdmissionPlugins, FlagNotice, PluginError, ServerOptions, StandaloneOptions};
+pub use state::rules::{RuleDigests, ServerRules};

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use apiserver::{EmbeddingProgram, LoopbackClient, NamespaceReader};
+use apiserver::{EmbeddingProgram, LoopbackClient, NamespaceReader, ServerRules};
 use futures::future::BoxFuture;
 use json_tree::Value;
 use kontiki_backup::schedule::BackupRunner;
@@ -33,6 +33,7 @@ pub(super) fn report(
         hostname: api.hostname.clone(),
         is_without_controllers: config.extras.is_without_controllers,
         problems: config.extras.problems.clone(),
+        rules: ServerRules::of(api),
     };
 
     let reporter = HealthReporter::new(parts, peers);

@@ -9,7 +9,7 @@ use access::pki::{CertificateNames, RenewableCertificate, ServerCertificates, cl
 use access::seal::{Keyring, OsRandom};
 use access::tokens::ServiceAccountSigner;
 use apiserver::signing::ServerNames;
-use apiserver::{ApiServer, ApiServerConfig, KubeletCredentials, RestorePointQuery, ServingTls};
+use apiserver::{ApiServer, ApiServerConfig, KubeletCredentials, RestorePointQuery, ServerRules, ServingTls};
 use command::failure::{Failure, FailureContext};
 use kontiki_backup::restore::PendingRestore;
 use kontiki_backup::schedule::BackupRunner;
@@ -32,6 +32,9 @@ use super::{AccessConfig, AdminPermissions, ServerConfig, health, metrics};
 
 /// Lets `view`, `edit` and `admin` use `kubectl top`. The role of metrics-server has another name, so that Helm can still install it.
 const METRICS_READER: &str = "role kontiki:metrics-reader for=view\n  read metrics.k8s.io nodes pods\n";
+
+/// The permissions for `kontiki image`. `edit` lacks them, because a push defeats policies that allow images by their registry.
+const IMAGE_PUSHER: &str = "role kontiki:image-pusher\n  create,list,delete kontiki.local images\n";
 
 /// Number of requests for restore points that may wait for the one that is being answered.
 const RESTORE_POINT_QUERIES_MAX: usize = 8;
@@ -75,7 +78,7 @@ impl PreparedServer {
         let material = material(&config, &identity)?;
         check_node_name(&config, peers.as_ref(), &material).await?;
 
-        let peers = peers
+        let mut peers = peers
             .zip(config.data_dir.as_ref())
             .map(|(peers, dir)| ClusterPeers::load(dir, peers))
             .transpose()?;
@@ -145,7 +148,8 @@ impl PreparedServer {
         inventory.inspect(|found| found.record(&server_start(&config), (member, &cluster), &tokens));
         let reporter = health::report(&config, &mut api_config, &backups, keys.as_ref(), peers.as_ref());
 
-        if let Some(peers) = &peers {
+        if let Some(peers) = &mut peers {
+            peers.rules = ServerRules::of(&api_config);
             peers.serve(&store, &peering)?;
             peers.admitted(&store).await?;
 
@@ -476,6 +480,8 @@ fn api_config(
         api.bootstrap_objects.push(controllers::local_storage_class());
         api.bootstrap_objects
             .extend(access::bootstrap::objects_of(METRICS_READER));
+        api.bootstrap_objects
+            .extend(access::bootstrap::objects_of(IMAGE_PUSHER));
         api.resource_metrics = true;
     }
 

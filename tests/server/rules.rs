@@ -60,11 +60,7 @@ fn servers_report_other_rules_and_files_with_which_they_would_not_start() -> Res
 
     second.spawn(member(&second, &join)?)?;
     ensure!(second.process()?.exited()?.code() == Some(7), "{}", second.log());
-    ensure!(
-        second.log().contains("has rules in --token-auth-file"),
-        "{}",
-        second.log()
-    );
+    ensure!(second.log().contains("in --token-auth-file"), "{}", second.log());
 
     // The refusal has not cost the only use of the token.
     write("second.csv", "secret,ann,1\n")?;
@@ -72,17 +68,17 @@ fn servers_report_other_rules_and_files_with_which_they_would_not_start() -> Res
     second.serve(member(&second, &join)?)?;
     ensure!(!findings(&first)?.contains("ServerRulesDiffer"));
 
-    // A member starts with other rules, and without the token.
+    // A member starts with other rules.
     write("first.yaml", "token-auth-file: first.csv\nno-iu: true\n")?;
     write("second.csv", "other,ann,1\n")?;
-    std::fs::remove_file(folder.path().join("token"))?;
     second.kill();
     second.serve(member(&second, &join)?)?;
+    std::fs::remove_file(folder.path().join("token"))?;
     ensure!(reports(&first, "ServerRulesDiffer")?.contains("in --token-auth-file"));
 
-    let found = reports(&first, "HostWouldNotStart")?;
+    let found = reports(&first, "would not start again: cannot read the join token")?;
     ensure!(
-        found.contains("no-iu") && !found.contains("HostChanged"),
+        found.contains("there is no setting no-iu") && !found.contains("HostChanged"),
         "{found}"
     );
     Ok(())

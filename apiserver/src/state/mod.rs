@@ -5,6 +5,7 @@
 //! - [`record`] collects the facts about one request for the audit log and the metrics.
 //! - [`reviewers`] defines the admission plugins that wait for a response, which the state holds.
 //! - [`options`] are the parts of the configuration that only a server for tests changes.
+//! - [`rules`] are the parts of the configuration that all servers of a cluster must share.
 //! - [`saved`] holds the states to which a server for tests can return.
 //! - [`images`] is the interface to the code that distributes images.
 //! - [`administration`] is the interface to the code that administers the cluster.
@@ -21,6 +22,7 @@ pub(crate) mod local;
 pub(crate) mod options;
 pub(crate) mod record;
 pub(crate) mod reviewers;
+pub(crate) mod rules;
 pub(crate) mod saved;
 
 use crate::filters::audit::Auditor;

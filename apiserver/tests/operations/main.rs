@@ -23,6 +23,7 @@ mod preconditions;
 mod preview;
 mod readers;
 mod reverts;
+mod rules;
 mod sessions;
 mod settings;
 mod tenants;

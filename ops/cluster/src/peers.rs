@@ -27,7 +27,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use access::pki::{CertificateAuthority, JoinToken, PeerCertificates};
-use apiserver::ClusterAdministration;
+use apiserver::{ClusterAdministration, ServerRules};
 use command::failure::{Failure, FailureCode, FailureContext};
 use command::private_file::write_private;
 use controller_runtime::panics::{restarting, retrying};
@@ -89,6 +89,8 @@ pub struct ClusterPeers {
     pub contacts: Arc<PeerContacts>,
     /// Measures the connections to them.
     pub links: Arc<PeerLinks>,
+    /// Those of this server. A server that joins must have the same as the one that it asks.
+    pub rules: ServerRules,
     config: PeersConfig,
     /// For a witness, the members that it asks for admission.
     introduced: Option<Vec<Member>>,
@@ -152,6 +154,7 @@ impl ClusterPeers {
             links: Arc::new(links),
             material,
             contacts: Arc::default(),
+            rules: ServerRules::default(),
             config,
             introduced: None,
         })
@@ -305,7 +308,7 @@ impl ClusterPeers {
         }
 
         let known = match &self.config.join {
-            Some(join) => join.members(&self.dir).await?,
+            Some(join) => join.members(&self.dir, &self.rules.digests()).await?,
             None => self.introduced.clone().unwrap_or_default(),
         };
 
@@ -508,7 +511,12 @@ impl ClusterPeers {
 
         let endpoints = AdminEndpoints {
             dir: self.dir.clone(),
-            join_gate: JoinGate::new(token.clone(), self.dir.clone(), backups.store.clone()),
+            join_gate: JoinGate::new(
+                token.clone(),
+                self.dir.clone(),
+                backups.store.clone(),
+                self.rules.clone(),
+            ),
             restores: RestoreEndpoint::new(self.dir.clone(), restores),
             contacts: self.contacts.clone(),
             backups,

@@ -2,11 +2,11 @@
 //!
 //! Upstream: `k8s.io/apiserver/pkg/authentication/request/anonymous`.
 
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 /// The configuration of anonymous requests. By default they are allowed on every path; the roles then limit what they
 /// may do.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct AnonymousAuthConfig {
     /// Whether anonymous requests are allowed at all.
@@ -17,7 +17,7 @@ pub struct AnonymousAuthConfig {
 }
 
 /// A condition that allows anonymous requests.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct AnonymousAuthCondition {
     /// The complete path without the query.

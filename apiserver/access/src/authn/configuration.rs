@@ -8,7 +8,7 @@
 
 use std::collections::BTreeSet;
 
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use values::go::quote;
 
 use super::AnonymousAuthConfig;
@@ -50,7 +50,7 @@ pub struct AuthenticationConfiguration {
 }
 
 /// An issuer, with the rules that turn the claims of its tokens into a user.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct JwtConfiguration {
     /// The issuer.
@@ -63,7 +63,7 @@ pub struct JwtConfiguration {
 }
 
 /// An issuer of tokens.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct IssuerConfiguration {
     /// The value of `iss` in its tokens. The documents of the issuer are below this URL.
@@ -87,7 +87,7 @@ pub struct IssuerConfiguration {
 }
 
 /// A condition on the claims: a claim with a fixed value, or an expression.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(crate) struct ClaimValidationRule {
     #[serde(default)]
@@ -102,7 +102,7 @@ pub(crate) struct ClaimValidationRule {
 }
 
 /// The claims that become the attributes of the user.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(crate) struct ClaimMappings {
     pub(crate) username: PrefixedClaim,
@@ -115,7 +115,7 @@ pub(crate) struct ClaimMappings {
 }
 
 /// A claim whose values get a prefix, or an expression.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(crate) struct PrefixedClaim {
     #[serde(default)]
@@ -127,7 +127,7 @@ pub(crate) struct PrefixedClaim {
 }
 
 /// A claim, or an expression.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(crate) struct ClaimOrExpression {
     #[serde(default)]
@@ -137,7 +137,7 @@ pub(crate) struct ClaimOrExpression {
 }
 
 /// An additional attribute of the user.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(crate) struct ExtraMapping {
     /// Has the form `DOMAIN/NAME`.
@@ -147,7 +147,7 @@ pub(crate) struct ExtraMapping {
 }
 
 /// A condition on the user.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(crate) struct UserValidationRule {
     #[serde(default)]

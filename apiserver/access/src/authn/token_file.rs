@@ -37,8 +37,15 @@ impl TokenFile {
                 continue;
             }
 
-            if let Some(quoted) = columns.iter().find(|column| column.starts_with(['“', '”', '„'])) {
-                return Err(wrong(format!("{quoted} has typographic quotes; use \" instead")));
+            // The column may be the token, and the status shows this error.
+            if let Some(index) = columns
+                .iter()
+                .position(|column| column.starts_with(['“', '”', '„']))
+            {
+                let number = index + 1;
+                return Err(wrong(format!(
+                    "column {number} has typographic quotes; use \" instead"
+                )));
             }
 
             let groups = rest
@@ -69,6 +76,13 @@ impl TokenFile {
     /// Returns the user of a token.
     pub fn user(&self, token: &str) -> Option<&UserInfo> {
         self.0.get(&key(token))
+    }
+
+    /// Returns the digests of the tokens in their order, each with its user.
+    pub fn entries(&self) -> Vec<(&[u8], &UserInfo)> {
+        let mut entries: Vec<_> = self.0.iter().map(|(key, user)| (key.as_slice(), user)).collect();
+        entries.sort_by_key(|(key, _)| *key);
+        entries
     }
 
     /// Returns whether the file contains no tokens.
@@ -194,7 +208,7 @@ mod tests {
 
         assert_eq!(
             error("t1,jane,u1,“a,b”"),
-            "line 1: “a has typographic quotes; use \" instead"
+            "line 1: column 4 has typographic quotes; use \" instead"
         );
     }
 

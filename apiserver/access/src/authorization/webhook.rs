@@ -68,6 +68,11 @@ struct AccessReviewStatus {
 }
 
 impl AuthorizationWebhookConfig {
+    /// The settings that decide which requests the webhook allows or denies.
+    pub fn rules(&self) -> Tree {
+        json!({"conditions": self.conditions, "deniesOnFailure": self.denies_on_failure})
+    }
+
     /// Reads the field `webhook` of an authorizer. The result is valid only if no error was added.
     pub(super) fn read(name: &str, tree: &Tree, path: &str, errors: &mut Vec<String>) -> Option<Self> {
         if tree.is_null() {

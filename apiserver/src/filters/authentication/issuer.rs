@@ -101,7 +101,11 @@ impl OidcIssuer {
     }
 
     pub(crate) fn url(&self) -> &str {
-        &self.authenticator.configuration().issuer.url
+        &self.configuration().issuer.url
+    }
+
+    pub(super) fn configuration(&self) -> &JwtConfiguration {
+        self.authenticator.configuration()
     }
 
     pub(super) fn has_audience(&self, audience: &str) -> bool {

@@ -44,7 +44,7 @@ pub struct TokenWebhook {
 /// The external authenticators in the order in which they are asked. None by default.
 #[derive(Default)]
 pub struct ExternalAuthenticators {
-    file: TokenFile,
+    pub(crate) file: TokenFile,
     issuers: Vec<Arc<OidcIssuer>>,
     webhook: Option<WebhookTokenAuthenticator>,
     pub(super) page_client: Option<OidcPageClient>,
@@ -97,6 +97,14 @@ impl ExternalAuthenticators {
             webhook: webhook.transpose()?,
             page_client: None,
         })
+    }
+
+    pub(crate) fn issuers(&self) -> Vec<&JwtConfiguration> {
+        self.issuers.iter().map(|issuer| issuer.configuration()).collect()
+    }
+
+    pub(crate) fn webhook_url(&self) -> Option<&str> {
+        self.webhook.as_ref().map(|webhook| webhook.remote.url.as_str())
     }
 
     /// Adds a token file, which is searched first.

@@ -39,7 +39,7 @@ const HEADER_OVERHEAD_BYTES: usize = 32;
 
 /// A token webhook.
 pub(crate) struct WebhookTokenAuthenticator {
-    remote: RemoteWebhook,
+    pub(super) remote: RemoteWebhook,
     version: String,
     kept: Duration,
     answers: Mutex<HashMap<[u8; 32], (Instant, ReviewResult)>>,

@@ -91,6 +91,14 @@ impl AuthorizationWebhooks {
         Ok(webhooks)
     }
 
+    /// What decides the answers of the webhook at an index.
+    pub(crate) fn rules(&self, index: usize) -> schema::Tree {
+        let hook = &self.hooks[index];
+        let mut rules = hook.configuration.rules();
+        rules["url"] = hook.remote.url.as_str().into();
+        rules
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.hooks.is_empty()
     }

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use access::pki::{CertificateAuthority, IssuedCertificate, JoinToken, SigningLineages, cluster_id};
+use apiserver::RuleDigests;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use command::failure::{Failure, FailureCode, FailureContext};
@@ -56,6 +57,8 @@ struct JoinBundle {
     members: Vec<KnownMember>,
     /// The version of the server.
     version: String,
+    /// Those that the server enforces. Kontiki 0.5 does not send them.
+    rules: Option<RuleDigests>,
 }
 
 /// A member that a newcomer can call.
@@ -143,10 +146,28 @@ impl JoinClient {
         crate::succession::settle(dir)
     }
 
-    /// The servers that already belong to the cluster.
-    pub(super) async fn members(&self, dir: &Path) -> Result<Vec<Member>, Failure> {
-        let members = self.fetch_again(dir).await?.members;
-        Ok(members.into_iter().map(Member::from).collect())
+    /// The servers that already belong to the cluster. Fails if the one to join has other `rules`.
+    ///
+    /// They are compared only now that the keys are stored, so that the next attempt does not need another use of the token.
+    pub(super) async fn members(&self, dir: &Path, rules: &RuleDigests) -> Result<Vec<Member>, Failure> {
+        let bundle = self.fetch_again(dir).await?;
+
+        if let Some(theirs) = &bundle.rules
+            && theirs != rules
+        {
+            return Err(Failure::new(
+                FailureCode::Conflict,
+                "this server would enforce other rules than its cluster",
+            )
+            .why(format!(
+                "it differs from {} in {}",
+                self.server(),
+                rules.differences(theirs).join(", ")
+            ))
+            .fix("give it the same flags and files as that server, and start it again"));
+        }
+
+        Ok(bundle.members.into_iter().map(Member::from).collect())
     }
 
     /// Waits until the server to join answers, and returns a failure if its cluster was recovered without this one.
@@ -232,10 +253,15 @@ async fn fetch(client: &TokenConnection, query: &str) -> Result<JoinBundle, Fail
 }
 
 /// The shared files and the members. The caller sends them only for a valid token.
-pub(super) fn answer(dir: &Path, store: &Store, query: &str) -> Result<json_tree::Value, Failure> {
+pub(super) fn answer(
+    dir: &Path,
+    store: &Store,
+    rules: RuleDigests,
+    query: &str,
+) -> Result<json_tree::Value, Failure> {
     // The key for service account tokens is created while the server starts.
     let not_ready = |error| Failure::new(FailureCode::Unavailable, "not ready yet").why(error);
-    let mut bundle = bundle(dir, store).map_err(not_ready)?;
+    let mut bundle = bundle(dir, store, rules).map_err(not_ready)?;
 
     if query == WITHOUT_KEYS {
         bundle.files.retain(|name, _| name == PEER_AUTHORITY);
@@ -244,7 +270,7 @@ pub(super) fn answer(dir: &Path, store: &Store, query: &str) -> Result<json_tree
     Ok(json_tree::json!(bundle))
 }
 
-fn bundle(dir: &Path, store: &Store) -> std::io::Result<JoinBundle> {
+fn bundle(dir: &Path, store: &Store, rules: RuleDigests) -> std::io::Result<JoinBundle> {
     let mut files = BTreeMap::new();
 
     for name in SHARED {
@@ -261,6 +287,7 @@ fn bundle(dir: &Path, store: &Store) -> std::io::Result<JoinBundle> {
         files,
         members: known_members(store),
         version: VERSION.to_owned(),
+        rules: Some(rules),
     })
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use access::UserInfo;
 use access::pki::JoinToken;
-use apiserver::{FailureStatus, JOIN_TOKEN_USER, JoinRequest, JoinResponse, failure_status};
+use apiserver::{FailureStatus, JOIN_TOKEN_USER, JoinRequest, JoinResponse, ServerRules, failure_status};
 use command::failure::{Failure, FailureCode};
 use json_tree::json;
 use parking_lot::Mutex;
@@ -28,16 +28,18 @@ pub(super) struct JoinGate {
     /// The data directory of the server.
     dir: PathBuf,
     store: Store,
+    rules: ServerRules,
     /// When the last unknown token was logged.
     refusal_logged: Mutex<Option<Instant>>,
 }
 
 impl JoinGate {
-    pub(super) fn new(token: AcceptedToken, dir: PathBuf, store: Store) -> Self {
+    pub(super) fn new(token: AcceptedToken, dir: PathBuf, store: Store, rules: ServerRules) -> Self {
         Self {
             token,
             dir,
             store,
+            rules,
             refusal_logged: Mutex::default(),
         }
     }
@@ -57,7 +59,7 @@ impl JoinGate {
     }
 
     fn with_join_token(&self, request: &JoinRequest) -> JoinResponse {
-        let bundle = join::answer(&self.dir, &self.store, &request.query);
+        let bundle = join::answer(&self.dir, &self.store, self.rules.digests(), &request.query);
 
         if bundle.is_ok() && request.query != join::WITHOUT_KEYS {
             let from = request.peer.map(tracing::field::display);
@@ -74,7 +76,7 @@ impl JoinGate {
         let content = if request.is_witness {
             enrolment::answer(&self.dir, &self.store, &request.query).map(|answer| json!(answer))
         } else {
-            join::answer(&self.dir, &self.store, "")
+            join::answer(&self.dir, &self.store, self.rules.digests(), "")
         };
 
         let content = match content {

@@ -93,6 +93,7 @@ catalog! {
         ServerStaysLearner: Warning,
         TwoVoters: Info,
         VoterNotReplaced: Warning,
+        ServerRulesDiffer: Warning,
         VersionsDiffer: Info,
         UpgradeUncommitted: Info,
         ClusterIsCopy: Info,

@@ -8,6 +8,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use access::seal::Keyring;
+use apiserver::ServerRules;
 use futures::future::join_all;
 use jiff::Timestamp;
 use json_tree::Value;
@@ -56,6 +57,8 @@ pub struct ServerParts {
     pub is_without_controllers: bool,
     /// The problems of its host. Its node reports its own.
     pub problems: NodeProblems,
+    /// The rules from its flags and files.
+    pub rules: ServerRules,
 }
 
 /// The checks of this server, and what they remember.
@@ -213,6 +216,7 @@ impl ServerChecks {
             links,
             backups,
             certificate_expires,
+            rules: Some(self.parts.rules.digests()),
             ..facts.summary
         };
 

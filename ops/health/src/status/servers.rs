@@ -119,6 +119,7 @@ impl MemberFacts {
 
         found.extend(self.of_clocks());
         found.extend(self.of_group());
+        found.extend(self.of_rules());
 
         found.extend(
             self.summaries
@@ -322,6 +323,36 @@ impl MemberFacts {
             .into_iter()
             .map(finding)
             .collect()
+    }
+
+    /// Compares each server with the first one. Which of them is right is for the administrator to say.
+    fn of_rules(&self) -> Option<HealthFinding> {
+        let mut servers = self.membership.members.iter().filter_map(|member| {
+            let summary = self.summaries.get(&member.id)?.as_ref().ok()?;
+            Some((self.name(member), summary.rules.as_ref()?))
+        });
+
+        let (first, expected) = servers.next()?;
+
+        let differences: Vec<String> = servers
+            .filter(|(_, rules)| *rules != expected)
+            .map(|(server, rules)| {
+                let flags = rules.differences(expected).join(", ");
+                format!("{server} has other rules than {first} in {flags}")
+            })
+            .collect();
+
+        if differences.is_empty() {
+            return None;
+        }
+
+        let fix = "give all servers the same flags and files, and restart those that you have changed, one at a time";
+        Some(HealthFinding::new(
+            FindingName::ServerRulesDiffer,
+            "",
+            differences.join("; "),
+            fix,
+        ))
     }
 
     fn of_group(&self) -> Vec<HealthFinding> {
@@ -701,5 +732,25 @@ mod tests {
         };
 
         assert_eq!(names(versions), "VersionsDiffer");
+    }
+
+    #[test]
+    fn rules_are_compared_among_the_servers_that_report_them() {
+        let found = |rules: Value| {
+            let mut servers = servers('a', &[]);
+
+            for (id, summary) in &mut servers.summaries {
+                summary.as_mut().unwrap().rules = json_tree::from_value(rules[id.as_str()].clone()).unwrap();
+            }
+
+            servers.findings().pop().map(|finding| finding.what)
+        };
+
+        assert_eq!(found(json!({"b": {"--x": "1"}, "c": {"--x": "1"}})), None);
+
+        assert_eq!(
+            found(json!({"a": {"--x": "1"}, "b": {"--x": "1"}, "c": {"--y": "1"}})).unwrap(),
+            "server c has other rules than server a in --x, --y"
+        );
     }
 }

@@ -2,6 +2,7 @@
 //!
 //! Servers of two versions exchange it as JSON, so each field has a default, and a field never changes its meaning.
 
+use apiserver::RuleDigests;
 use jiff::Timestamp;
 use kontiki_backup::request::BackupReport;
 use serde::{Deserialize, Serialize};
@@ -24,4 +25,6 @@ pub(super) struct ServerSummary {
     pub(super) backups: Option<BackupReport>,
     /// The end of its next certificate.
     pub(super) certificate_expires: Option<Timestamp>,
+    /// `None` for a witness, and for a server of Kontiki 0.5.
+    pub(super) rules: Option<RuleDigests>,
 }
