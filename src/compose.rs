@@ -260,7 +260,7 @@ impl ServerHandle {
             ..
         } = prepared;
 
-        renewal.kubeconfig.write(&material)?;
+        renewal.write_kubeconfig(&store.view(), &material)?;
 
         let leader = leading::ControllerInputs {
             issuer: users.issuer(),

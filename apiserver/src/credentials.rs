@@ -45,7 +45,7 @@ pub struct CertificateIssuance {
     pub(crate) follows: Option<String>,
 }
 
-/// Access that the user of a certificate has given to somebody, and that outlasts the revocation of that user.
+/// Access that the user of a certificate has given to others, and that outlasts the revocation of that user.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct GrantRecord {
     pub(crate) author: String,

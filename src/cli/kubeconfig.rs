@@ -1,4 +1,4 @@
-//! `kontiki kubeconfig create`: a kubeconfig with a client certificate and a role, for another person or a job.
+//! `kontiki kubeconfig`, and its verb `create`: a kubeconfig with a client certificate and a role, for a person or a job.
 //!
 //! It uses only the API, so the caller can grant no more than RBAC allows, and the private key does not leave this process.
 
@@ -207,8 +207,8 @@ impl KubeconfigCreateArgs {
         Ok(())
     }
 
-    /// A binding applies to every certificate with the name. If the user has none now, the earlier kubeconfigs were taken out of
-    /// use by deleting it, and must not work again.
+    /// A binding applies to every certificate with the name. An earlier kubeconfig that has none now was taken out of use by
+    /// deleting it, and must not work again.
     async fn end_dormant(&self, api: &UserClient) -> Result<(), Failure> {
         let user = &self.user;
 
@@ -228,7 +228,7 @@ impl KubeconfigCreateArgs {
             let id = str_at(certificate, "id");
             let is_of_this_command = list_at(certificate, "groups").iter().any(|group| *group == GROUP);
 
-            if is_of_this_command && list_at(&known, "bindings").is_empty() {
+            if is_of_this_command && list_at(certificate, "bindings").is_empty() {
                 api.post(revoke::PATH, &[("id", id)], &json!({})).await?;
                 eprintln!(
                     "revoked the earlier certificate {id} of {user}, which had no role and would get this one"

@@ -11,7 +11,7 @@ use api_objects::credentials::REVIEW_VALID;
 use jiff::{SignedDuration, Timestamp};
 use listener::{TrackedConnection, WeakConnection};
 use parking_lot::Mutex;
-use raft_store::Store;
+use raft_store::{MemberInfo, Store};
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -73,11 +73,10 @@ struct ShownCredential {
 }
 
 /// The certificates that node agents accept because of a review by this server.
-#[derive(Default)]
 struct ReviewedCertificates {
     /// By id, with the time until which the review is valid.
     known: HashMap<String, (ClientCertificate, Instant)>,
-    /// The same time for those that found no room.
+    /// The same time for those that found no room, or are from before the start.
     others: Option<Instant>,
 }
 
@@ -113,11 +112,17 @@ impl ConnectionCredentials {
 
 impl RevocationGate {
     pub(crate) fn new(store: Store) -> Self {
+        // Nodes may still rely on the reviews of the previous process.
+        let reviewed = ReviewedCertificates {
+            known: HashMap::new(),
+            others: store.identity().map(|_| Instant::now() + REVIEW_VALID),
+        };
+
         Self {
             store,
             lease_end: Mutex::default(),
             shown: Mutex::default(),
-            reviewed: Mutex::default(),
+            reviewed: Mutex::new(reviewed),
             unwritten: Mutex::default(),
             noted: Notify::new(),
             lease_needed: Notify::new(),
@@ -127,7 +132,11 @@ impl RevocationGate {
 
     /// Fails if a credential is revoked, or if this server cannot know that.
     pub(crate) async fn check(&self, credential: &Credential) -> ApiResult<()> {
-        let is_current = !credential.needs_current_state() || self.lease_left() >= LEASE_LEFT_MIN;
+        let is_current = if credential.needs_current_state() {
+            self.lease_left() >= LEASE_LEFT_MIN
+        } else {
+            self.has_caught_up()
+        };
 
         if is_current && !credential.is_revoked(&self.store.view()) {
             return Ok(());
@@ -140,11 +149,24 @@ impl RevocationGate {
             return Err(ApiError::Unauthorized);
         }
 
-        if credential.needs_current_state() && self.lease_left().is_zero() {
+        if self.is_catching_up() || (credential.needs_current_state() && self.lease_left().is_zero()) {
             return Err(ApiError::NoLeader);
         }
 
         Ok(())
+    }
+
+    /// Whether this process has had a current state at least once.
+    fn has_caught_up(&self) -> bool {
+        self.lease_end.lock().is_some()
+    }
+
+    /// Whether this server may lack revocations that have not waited for it, because it has joined after them.
+    fn is_catching_up(&self) -> bool {
+        let is_joining = |own: MemberInfo| !self.store.servers().iter().any(|member| member.id == own.id);
+
+        !self.has_caught_up()
+            && (self.store.in_contact(LEASE) || self.store.own_member().is_some_and(is_joining))
     }
 
     /// Lets a later revocation of a credential close its connection. Fails if one has arrived since the last check.
@@ -350,7 +372,7 @@ impl ReviewedCertificates {
         let now = Instant::now();
         self.known.retain(|_, (_, end)| now < *end);
 
-        if self.known.len() < REVIEWED_MAX {
+        if self.known.len() < REVIEWED_MAX || self.known.contains_key(&certificate.id) {
             self.known
                 .insert(certificate.id.clone(), (certificate, now + REVIEW_VALID));
         } else {

@@ -17,6 +17,7 @@ use apiserver::ApiServer;
 use command::failure::{Failure, FailureCode, FailureContext};
 use command::private_file::write_private;
 use jiff::Timestamp;
+use raft_store::View;
 use raft_store::peers::grpc::PEER_NAME;
 use tokio::sync::{mpsc, watch};
 
@@ -120,6 +121,21 @@ impl CertificateRenewer {
     /// The folder with the certificates.
     pub fn dir(&self) -> Option<&Path> {
         self.dir.as_deref()
+    }
+
+    /// Writes the kubeconfig at the start. If its certificate is revoked, [`Self::run`] writes it with a new one instead.
+    ///
+    /// # Errors
+    /// The file cannot be written.
+    pub fn write_kubeconfig(&self, view: &View, material: &ServerCertificates) -> Result<(), Failure> {
+        let is_revoked = ClientCertificate::parse(&material.admin.certificate)
+            .is_some_and(|admin| apiserver::credentials::is_revoked(view, &admin));
+
+        if is_revoked && self.dir.is_some() {
+            return Ok(());
+        }
+
+        self.kubeconfig.write(material)
     }
 
     /// Renews certificates for as long as it is polled. It also takes the steps of rotations, so that no renewal reads half

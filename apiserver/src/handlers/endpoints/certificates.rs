@@ -19,7 +19,7 @@ const USER_BYTES_MAX: usize = 1024;
 /// The bindings of the cluster, by the kind and the name of their subjects.
 struct BindingIndex(HashMap<(String, String), Vec<Tree>>);
 
-/// The certificates that have not expired, of all users or of one. For one user, the report also has the user's bindings.
+/// The certificates that have not expired, of all users or of one.
 pub(super) async fn list(context: &RequestContext) -> ApiResult<Tree> {
     linearizable(context).await?;
 
@@ -36,7 +36,7 @@ pub(super) async fn list(context: &RequestContext) -> ApiResult<Tree> {
                 .map(|record| described(context, &view, &bindings, record))
                 .collect();
 
-            Ok(json!({"items": items, "bindings": bindings.of(user, &[])}))
+            Ok(json!({"items": items}))
         })
         .await
 }
@@ -116,6 +116,14 @@ fn requested(context: &RequestContext, known: &[CertificateRecord]) -> ApiResult
     if user == users::KUBELET_CLIENT {
         return Err(ApiError::BadRequest(
             "node agents accept this user of the servers without asking; to end its certificates, run `kontiki cert rotate-ca`".into(),
+        ));
+    }
+
+    if user == users::ADMIN && context.server.revocations.administrator.borrow().is_none() {
+        return Err(ApiError::BadRequest(
+            "nothing was revoked, because this server could not replace the kubeconfig of its administrator: it is starting, or \
+             is a server for tests"
+                .into(),
         ));
     }
 

@@ -190,6 +190,7 @@ async fn only_an_administrator_revokes_and_learns_what_the_user_has_made() {
         ("", 400),
         ("id=0123456789abcdef", 404),
         ("user=kube-apiserver-kubelet-client", 400),
+        ("user=kubernetes-admin", 400),
     ] {
         let line = format!("POST /kontiki/v1/revocations?{query}");
         assert_eq!(admin.send(&line, &[], "").await.unwrap().0, code, "{query}");
