@@ -27,8 +27,7 @@ cp /bin/busybox base/
 build first
 shows '*kubectl create namespace missing*' ends 6 "$KONTIKI" image push --namespace missing "$work/site.tar"
 shows '*"developer" cannot create*' ends 8 image push "$work/site.tar"
-kubectl apply -f "$REPOSITORY/examples/images/pusher.yaml" >/dev/null
-kubectl create rolebinding pusher --clusterrole image-pusher --user developer --namespace shop >/dev/null
+kubectl create rolebinding pusher --clusterrole kontiki:image-pusher --user developer --namespace shop >/dev/null
 eventually image list
 image push -q "$work/site.tar" | tee summary | grep -F '2 of 2 layers' >/dev/null
 grep 'kept on' summary | grep agent-0 | grep server-0 >/dev/null
