@@ -226,6 +226,12 @@ SERVERS = Stage(
             ],
         ),
         Part(
+            'revocations',
+            shows='ten seeds of revocations between restarts, partitions, restores and rotations, and planted bugs',
+            takes=patterns('tests::server revocations::the_judge_'),
+            steps=[server_tests('revocations:: --nocapture', KONTIKI_SEEDS='${KONTIKI_SEEDS:-1..10}')],
+        ),
+        Part(
             'damaged-files',
             shows='each damage to each file of a data directory',
             steps=[node_tests('starting::lost::', KONTIKI_STARTING='full')],

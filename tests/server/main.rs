@@ -21,5 +21,6 @@ mod notifications;
 mod packages;
 mod powercut;
 mod returning;
+mod revocations;
 mod rules;
 mod upgrade;
