@@ -191,6 +191,8 @@ impl RestoreArgs {
 
         let what = if object.starts_with("namespaces/") {
             "keeps the labels that control access; to restore them"
+        } else if object.starts_with("configmaps/") {
+            "keeps the setting pod-security; to restore it"
         } else {
             "is not restored, because it controls access; to restore it"
         };

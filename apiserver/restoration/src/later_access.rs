@@ -9,7 +9,7 @@ use json_tree::Value;
 use mvcc::Key;
 
 use crate::permissions::{ADMISSION, BINDINGS, POLICIES, ROLES};
-use crate::present_access::{is_access, keep_labels, selected_labels};
+use crate::present_access::{is_access, keep_default_levels, keep_labels, selected_labels};
 use crate::state::{ACCOUNTS, LEASES, NAMESPACES, SECRETS, SERVICES, StateAtRevision, is_ending};
 use crate::{KeptAccess, ObjectDecision, RestorationPlan, RestorationWarning, credentials, records};
 
@@ -39,6 +39,7 @@ pub fn later_access<'a>(
     carrier.carry_permissions();
     carrier.carry_admission();
     carrier.carry_labels();
+    carrier.carry_default_levels();
     carrier.carry_join_tokens();
     let renewed = carrier.renew_accounts();
     carrier.renew_tokens(&renewed);
@@ -104,6 +105,18 @@ impl<'a> AccessCarrier<'a> {
                 self.write(key, namespace);
                 self.plan.kept_access.push(KeptAccess::of(self.then, key));
             }
+        }
+    }
+
+    fn carry_default_levels(&mut self) {
+        let key = records::settings_key();
+
+        if let Some(mut settings) = self.then.get(&key)
+            && let Some(later) = self.later.get(&key)
+            && keep_default_levels(&mut settings, &later)
+        {
+            self.write(&key, settings);
+            self.plan.kept_access.push(KeptAccess::of(self.then, &key));
         }
     }
 

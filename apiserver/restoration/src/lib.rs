@@ -110,7 +110,8 @@ pub struct RestorationPlan {
     pub kept_access: Vec<KeptAccess>,
 }
 
-/// An object that stays as it is, or absent, because it controls access. Of a namespace, only such labels stay.
+/// An object that stays as it is, or absent, because it controls access. Of a namespace and of the settings, only
+/// such fields stay.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeptAccess {
     /// The object.

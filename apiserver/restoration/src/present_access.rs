@@ -3,16 +3,19 @@
 
 use std::collections::BTreeSet;
 
-use api_objects::tree::{entries_at, list_at, str_at};
+use api_objects::tree::{carry_over, entries_at, list_at, str_at};
 use json_tree::Value;
 use mvcc::Key;
 use values::command_line;
 
 use crate::permissions::{self, ADMISSION, POLICIES};
+use crate::records::settings_key;
 use crate::state::{NAMESPACES, StateAtRevision, arguments, retain};
 use crate::{KeptAccess, ObjectDraft, RestorationPlanner, RestoreMode};
 
 const POD_SECURITY: &str = "pod-security.kubernetes.io/";
+/// The setting with the levels of the namespaces that have no such labels.
+const DEFAULT_LEVELS: &str = "data.pod-security";
 
 impl RestorationPlanner<'_> {
     /// Whether an object of an existing namespace stays as it is, or absent. It is then listed.
@@ -42,14 +45,21 @@ impl RestorationPlanner<'_> {
         true
     }
 
-    pub(crate) fn keep_access_labels(&mut self, draft: &mut ObjectDraft<'_>) {
+    /// Keeps the fields that control access in an object which goes back otherwise.
+    pub(crate) fn keep_access_fields(&mut self, draft: &mut ObjectDraft<'_>) {
         let Some(present) = &draft.present else { return };
 
-        if &*draft.key.resource != NAMESPACES || self.is_named(draft.key) {
+        if self.is_named(draft.key) {
             return;
         }
 
-        if keep_labels(&mut draft.object, present, &selected_labels(self.request.now)) {
+        let has_kept = if &*draft.key.resource == NAMESPACES {
+            keep_labels(&mut draft.object, present, &selected_labels(self.request.now))
+        } else {
+            *draft.key == settings_key() && keep_default_levels(&mut draft.object, present)
+        };
+
+        if has_kept {
             self.plan
                 .kept_access
                 .push(KeptAccess::of(self.request.then, draft.key));
@@ -99,6 +109,17 @@ pub(crate) fn keep_labels(namespace: &mut Value, present: &Value, selected: &BTr
     }
 
     true
+}
+
+/// Gives the settings of the cluster their present defaults for Pod Security. Returns whether that has changed them.
+pub(crate) fn keep_default_levels(settings: &mut Value, present: &Value) -> bool {
+    let differs = str_at(settings, DEFAULT_LEVELS) != str_at(present, DEFAULT_LEVELS);
+
+    if differs {
+        carry_over(settings, present, DEFAULT_LEVELS);
+    }
+
+    differs
 }
 
 /// The labels by which NetworkPolicies, admission policies and webhooks select namespaces.

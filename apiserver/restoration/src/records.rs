@@ -98,6 +98,11 @@ pub(crate) fn is_current(key: &Key, present: &Value) -> bool {
     }
 }
 
+/// The ConfigMap with the settings of the cluster.
+pub(crate) fn settings_key() -> Key {
+    Key::new(CONFIG_MAPS, SYSTEM, SETTINGS)
+}
+
 /// The settings for tokens that the present object has and an earlier version lacks. That version may be from before the upgrade
 /// that stored them, and its pods then had these values as defaults.
 pub(crate) fn token_settings(
@@ -120,7 +125,7 @@ fn marks_copy(settings: &Value) -> bool {
 
 /// Whether the request bypasses the admission that keeps a copy of a cluster away from its original.
 pub(crate) fn needs_confinement(request: crate::RestorationRequest<'_>) -> bool {
-    let settings = || request.now.get(&Key::new(CONFIG_MAPS, SYSTEM, SETTINGS));
+    let settings = || request.now.get(&settings_key());
     request.mode == RestoreMode::Restore && settings().is_some_and(|settings| marks_copy(&settings))
 }
 

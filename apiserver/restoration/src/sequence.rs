@@ -34,7 +34,7 @@ impl<'a> RestorationPlanner<'a> {
         let mut draft = self.draft(key, &earlier);
         self.confine(&mut draft);
         self.keep_token_settings(&mut draft);
-        self.keep_access_labels(&mut draft);
+        self.keep_access_fields(&mut draft);
         self.keep_owners(&mut draft, &earlier);
         self.keep_revoked(&mut draft, &earlier);
         self.assign_addresses(&mut draft, &earlier)?;

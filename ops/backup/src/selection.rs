@@ -15,6 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use access::seal::Keyring;
+use api_objects::credentials;
 use api_objects::ids::VolumeName;
 use api_objects::kept::DatasetLineage;
 use command::failure::{Failure, FailureCode};
@@ -85,7 +86,8 @@ pub enum RestoreEffect {
     Kept,
 }
 
-/// An object that a restore leaves as it is, or absent, because it controls access. Of a namespace, only such labels stay.
+/// An object that a restore leaves as it is, or absent, because it controls access. Of a namespace and of the
+/// settings, only such fields stay.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct KeptAccess {
@@ -193,7 +195,12 @@ impl RestoreSelection {
     fn object_key(&self, then: &View, wanted: &str, name: &str) -> Result<Key, Failure> {
         let mut candidates: Vec<&Key> = Vec::new();
 
-        for resource in then.resources().filter(|resource| is_name_of(resource, wanted)) {
+        // An earlier version of such a record could undo a revocation.
+        let restorable = then
+            .resources()
+            .filter(|resource| !credentials::is_record(resource));
+
+        for resource in restorable.filter(|resource| is_name_of(resource, wanted)) {
             let namespaced = then.find(resource, &self.namespace, name);
 
             if let Some(entry) = namespaced.or_else(|| then.find(resource, CLUSTER_SCOPE, name)) {

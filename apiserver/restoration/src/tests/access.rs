@@ -72,6 +72,26 @@ fn a_namespace_keeps_its_bindings_roles_and_policies() {
 }
 
 #[test]
+fn the_default_levels_of_pod_security_stay() {
+    let settings = |data| [system("configmaps/kontiki-settings s", json!({"data": data}))];
+    let then = settings(json!({"history-age": "1d"}));
+    let now = settings(json!({"history-age": "2d", "pod-security": "restricted"}));
+    let kept = json!({"history-age": "1d", "pod-security": "restricted"});
+
+    for outcome in [
+        run(RestoreMode::Restore, EVERYTHING, &then, &now),
+        restored_cluster(&then, &now),
+    ] {
+        outcome
+            .is(&[
+                "updates configmaps/kontiki-settings",
+                "lists configmaps/kontiki-settings",
+            ])
+            .has("configmaps/kontiki-settings", "/data", kept.clone());
+    }
+}
+
+#[test]
 fn policies_return_to_a_namespace_without_any() {
     let [then, now] = narrowed();
 

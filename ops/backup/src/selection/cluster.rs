@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use access::seal::Keyring;
 use api_objects::credentials;
-use command::failure::Failure;
+use command::failure::{Failure, FailureCode};
 use raft_store::backup::FrozenState;
 use raft_store::{StoredObject, Transaction, View, WriteOperation};
 use restoration::{ObjectDecision, StateAtRevision};
@@ -29,7 +29,7 @@ pub struct ClusterRestore {
 /// `reader` has loaded the state `then` for the moment `at`.
 ///
 /// # Errors
-/// An object of the latest state cannot be written to the earlier one.
+/// Reading the latest state fails, or one of its objects cannot be written to the earlier one.
 pub fn restored_cluster(
     reader: &BackupReader,
     at: RestoreTarget,
@@ -46,13 +46,21 @@ pub fn restored_cluster(
     };
 
     if at != RestoreTarget::Latest || reader.names_one() {
-        // If the latest state is damaged, that is why the user restores an earlier one.
-        if let Ok(latest) = reader.load_latest(progress)
-            && cluster_of(latest.state.view()) == cluster_of(then.view())
-        {
-            restore = with_access_of(latest.state.view(), then, &Arc::new(keyring))?;
-        } else {
-            since = "the restored state";
+        match reader.load_latest(progress) {
+            Ok(latest) if cluster_of(latest.state.view()) == cluster_of(then.view()) => {
+                restore = with_access_of(latest.state.view(), then, &Arc::new(keyring))?;
+            }
+            // An error of the network or the disk may pass.
+            Err(failure) if failure.is(FailureCode::Other) => {
+                return Err(Failure::new(
+                    FailureCode::Other,
+                    "cannot read the revocations in the latest backup",
+                )
+                .why(failure.summary())
+                .fix("try again; if that file is lost, restore from a copy of the backups without it"));
+            }
+            // A damaged latest state is a reason to restore an earlier one.
+            Ok(_) | Err(_) => since = "the restored state",
         }
     }
 
