@@ -1,40 +1,44 @@
-// The session and the requests. The token is in the storage of this tab and not in a cookie, so no other site can send it.
+// The requests to the server, with the token of the session.
 
 import { query } from "./dom.js";
+import { end, keep, stored } from "./session.js";
 import { parseExact } from "./yaml.js";
 
 const DISCOVERY = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
 
-/** Receives "ended" when the server no longer accepts the session, and "changed" when the views should read again at once. */
-export const events = new EventTarget();
+/** A connection that has died without a notice must not keep an old state on the page. */
+const ANSWER_SECONDS_MAX = 45;
 
-let session = JSON.parse(sessionStorage.getItem("session") ?? "null");
-export const current = () => session;
+const events = new EventTarget();
+/** Makes all views read again at once. */
+export const refresh = () => events.dispatchEvent(new Event("changed"));
 
-function keep(next) {
-  session = next;
-  sessionStorage.setItem("session", JSON.stringify(next));
-}
+/** The session. Views are shown only while there is one. */
+export const current = () => /** @type {import("./session.js").Session} */ (stored());
 
-/** Exchanges a code that works once for a session. */
-export async function signIn(code) {
+/**
+ * Exchanges a code that works once for a session.
+ * @param {string} code
+ * @param {string} [namespace] That of the user's kubeconfig.
+ */
+export async function signIn(code, namespace) {
   const answer = await anonymous("POST", "session", { "kontiki-code": encodeURIComponent(code) }).catch((error) => {
     throw error.code === 401 ? new Error("This link was used before or is too old.") : error;
   });
-  keep({ ...answer, edit: false });
+  keep({ user: answer.user, token: answer.token, readingToken: answer.token, edit: false, namespace });
 }
 
 export async function signOut() {
   try {
     await send("DELETE", "/kontiki/v1/session");
   } finally {
-    keep(null);
-    events.dispatchEvent(new Event("ended"));
+    end();
   }
 }
 
 export async function setEdit(edit) {
-  keep({ ...session, ...(await send("PUT", "/kontiki/v1/session", { edit })) });
+  const { token } = await send("PUT", "/kontiki/v1/session", { edit });
+  keep({ ...current(), token, edit });
 }
 
 /** @type {(url: string, options: RequestInit) => Promise<Response>} */
@@ -47,17 +51,17 @@ async function checked(url, options) {
   throw Object.assign(new Error(status.message ?? `The server answers ${response.status}.`), { code: response.status });
 }
 
+/** @param {number} seconds */
+const within = (seconds) => AbortSignal.timeout(seconds * 1000);
+
 /** @type {(method: string, path: string, parameters?: Json, options?: {signal?: AbortSignal, accept?: string, type?: string, body?: string}) => Promise<Response>} */
-function request(method, path, parameters, { signal, accept = "*/*", type, body } = {}) {
-  const token = session?.token;
+function request(method, path, parameters, { signal = within(ANSWER_SECONDS_MAX), accept = "*/*", type, body } = {}) {
+  const token = stored()?.token;
   // The server would indent its answers for a browser.
   const url = `${path}?${query({ pretty: false, ...parameters })}`;
   const headers = { authorization: `Bearer ${token}`, accept, ...(type && { "content-type": type }) };
   return checked(url, { method, headers, body, signal }).catch((error) => {
-    if (error.code === 401 && session && session.token === token) {
-      keep(null);
-      events.dispatchEvent(new Event("ended"));
-    }
+    if (error.code === 401 && token && stored()?.token === token) end();
     throw error;
   });
 }
@@ -68,19 +72,23 @@ export const anonymous = async (method, path, headers) => (await checked(path, {
 export const send = async (method, path, parameters, accept) => (await request(method, path, parameters, { accept })).json();
 /** @type {(path: string, parameters?: Json) => Promise<string>} */
 export const text = async (path, parameters) => (await request("GET", path, parameters)).text();
-/** @type {(path: string, parameters?: Json) => Promise<Blob>} */
-export const blob = async (path, parameters) => (await request("GET", path, parameters)).blob();
+/** @type {(path: string, parameters?: Json, seconds?: number) => Promise<Blob>} */
+export const blob = async (path, parameters, seconds = ANSWER_SECONDS_MAX) => (await request("GET", path, parameters, { signal: within(seconds) })).blob();
+
+/** @type {(seconds: number) => Promise<boolean>} A server without a quorum is not ready. Every user may ask. */
+export const isReady = (seconds) =>
+  request("GET", "/readyz", {}, { signal: within(seconds) }).then(() => true, (error) => (error.code >= 500 ? false : Promise.reject(error)));
 
 /** Reads what this server has, which also works without a quorum. */
 export const get = (path, parameters) => send("GET", path, { resourceVersion: "0", ...parameters });
 
 /**
  * As `get`, but fails if the answer takes longer.
- * @type {(seconds: number, path: string) => Promise<Json>}
+ * @type {(seconds: number, path: string, parameters?: Json) => Promise<Json>}
  */
-export async function getWithin(seconds, path) {
-  const signal = AbortSignal.timeout(seconds * 1000);
-  return request("GET", path, { resourceVersion: "0" }, { signal }).then((response) => response.json()).catch((error) => {
+export async function getWithin(seconds, path, parameters) {
+  const signal = within(seconds);
+  return request("GET", path, { resourceVersion: "0", ...parameters }, { signal }).then((response) => response.json()).catch((error) => {
     throw signal.aborted ? new Error(`The server has not answered within ${seconds} seconds.`) : error;
   });
 }
@@ -101,8 +109,8 @@ export async function replace(path, yaml, parameters) {
 }
 
 /**
- * Sends a merge patch, or the options of a deletion.
- * @type {(method: "PATCH" | "DELETE", path: string, content: Json, parameters?: Json) => Promise<{object: Json, warnings: string[]}>}
+ * Sends a new object, a merge patch, or the options of a deletion.
+ * @type {(method: "POST" | "PATCH" | "DELETE", path: string, content: Json, parameters?: Json) => Promise<{object: Json, warnings: string[]}>}
  */
 export async function change(method, path, content, parameters) {
   const type = method === "PATCH" ? "application/merge-patch+json" : "application/json";
@@ -148,7 +156,7 @@ export const base64url = (bytes) => btoa(String.fromCharCode(...bytes)).replaceA
 
 /** A WebSocket cannot have headers, so the token is one of its subprotocols. */
 export function socket(target, protocol) {
-  const token = base64url(new TextEncoder().encode(session.token));
+  const token = base64url(new TextEncoder().encode(current().token));
   return new WebSocket(location.origin.replace("http", "ws") + target, [protocol, `base64url.bearer.authorization.k8s.io.${token}`]);
 }
 
@@ -218,6 +226,6 @@ export async function resources(secondsMax = 30) {
 export async function find(name) {
   const isNamed = ({ resource }) => resource === name;
   const found = (await resources()).find(isNamed) ?? (await resources(0)).find(isNamed);
-  if (!found) throw new Error(`The server has no resource ${name}.`);
+  if (!found) throw Object.assign(new Error(`The server has no resource ${name}.`), { code: 404 });
   return found;
 }

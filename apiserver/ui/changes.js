@@ -1,13 +1,15 @@
 // The recent changes of a workload and of the ConfigMaps and Secrets that its pods use, each from its old to its new value.
 
 import * as api from "./api.js";
-import { ago, card, clock, counted, h, link, quiet, table } from "./dom.js";
+import { ago, card, clock, counted, h, link, quiet } from "./dom.js";
 import { change, revisionBefore, writer } from "./object.js";
-import { revertButton } from "./repairs.js";
-import { value } from "./revert.js";
+import { may } from "./permissions.js";
+import { changedLines, revertButton, undeleteButton, value } from "./revert.js";
+import { table } from "./table.js";
 
 const CHANGES_MAX = 10;
 const FIELDS_MAX = 5;
+const LINES_MAX = 6;
 /** Each object costs a search in the history. */
 const SOURCES_MAX = 10;
 
@@ -21,17 +23,14 @@ export async function changesCard(path, target) {
 
   const { namespace } = target;
   const sources = sourcesOf((workload.spec.jobTemplate ?? workload).spec.template.spec);
-  const unread = sources.splice(SOURCES_MAX).length;
-  /** @type {string[]} */
-  const refused = [];
+  const isReadable = ({ resource, name }) => may("get", resource, { namespace, name });
+  const refused = sources.filter((source) => !isReadable(source)).map(({ resource, name }) => `${resource}/${name}`);
+  const readable = sources.filter(isReadable);
+  const unread = readable.splice(SOURCES_MAX).length;
 
   const own = await versionsOf(path, target);
-  const others = await Promise.all(sources.map(({ resource, name }) =>
-    versionsOf(api.pathOf("v1", resource, namespace, name), { resource, namespace, name }).catch((error) => {
-      if (error.code === 403) refused.push(`${resource}/${name}`);
-      else if (error.code !== 404) throw error;
-      return [];
-    })));
+  const others = await Promise.all(readable.map(({ resource, name }) =>
+    versionsOf(api.pathOf("v1", resource, namespace, name), { resource, namespace, name }).catch((error) => (error.code === 404 ? [] : Promise.reject(error)))));
 
   const rows = [own, ...others].flat().sort((one, other) => other.revision - one.revision);
   return card("Recent changes",
@@ -39,7 +38,7 @@ export async function changesCard(path, target) {
       ["When", ({ time }) => time && h("span", { title: clock(time) }, ago(time))],
       ["Writer", writer, "long writer"],
       ["Change", (row) => [row.target !== target && h("div", {}, link("timeline", row.target, `${row.target.resource}/${row.target.name}`)), described(row)], "long wide plain"],
-      ["Repair", repair],
+      rows.some(repair) && ["Repair", repair, "buttons"],
     ], rows.slice(0, CHANGES_MAX), "The history has no change of this workload."),
     h("p", { class: "quiet" },
       refused.length > 0 && `You may not read ${refused.sort().join(", ")}. `,
@@ -85,14 +84,25 @@ function described(row) {
   const rest = row.fields.length + row.moreFields - fields.length;
 
   return [
-    fields.map(({ path, from, to }) => h("div", {}, path.replace(/^spec\.(template\.spec\.)?/, ""), " ", value(from), " → ", value(to))),
-    rest > 0 && link("timeline", { ...row.target, from: `rev:${row.before}`, to: `rev:${row.revision}` }, `and ${counted(rest, "more field")}`),
+    fields.map(changedField),
+    (rest > 0 || fields.some(({ diff }) => diff)) && link("timeline", { ...row.target, from: `rev:${row.before}`, to: `rev:${row.revision}` },
+      rest > 0 ? `and ${counted(rest, "more field")}` : "Whole difference"),
     fields.length === 0 && quiet("No field differs."),
   ];
 }
 
+/** @param {Json} field */
+function changedField({ path, from, to, diff }) {
+  const name = path.replace(/^spec\.(template\.spec\.)?/, "");
+  if (!diff) return h("div", {}, name, " ", value(from), " → ", value(to));
+
+  // A row has no room for the lines around a change.
+  const lines = diff.lines.filter((line) => /^[+-]/.test(line));
+  return h("div", {}, name, changedLines({ lines, moreLines: diff.removed + diff.added - lines.length }, LINES_MAX));
+}
+
 /** @param {Json} row */
 function repair({ change, isDeleted, target, before }) {
-  if (isDeleted) return change === "deleted" && link("timeline", target, "Undelete");
+  if (isDeleted) return change === "deleted" && undeleteButton(target);
   return change === "updated" && revertButton(target, before);
 }

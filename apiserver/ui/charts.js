@@ -3,6 +3,7 @@
 import * as api from "./api.js";
 import { bytes, clock, cores, duration, h, number, quiet, svg } from "./dom.js";
 import { live } from "./lists.js";
+import { mayRead } from "./permissions.js";
 
 /** @typedef {{title: string, source: "server" | "nodes", format: (value: number) => string, lines: Record<string, string>}} Chart */
 
@@ -30,6 +31,8 @@ const CHARTS = {
  * @param {string} [node] Without it, the graphs of nodes show sums.
  */
 export function charts(signal, names, node) {
+  if (!mayRead("trends")) return "";
+
   return live(signal, 10, async () => {
     const report = await api.get("/kontiki/v1/trends", { node }).catch((error) => error);
     if (report instanceof Error) return h("p", { class: "quiet" }, `Cannot show graphs: ${report.message}`);

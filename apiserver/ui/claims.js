@@ -1,10 +1,12 @@
 // The claims with the pods that use them, the space that their nodes have measured, their backups, and the operations on them.
 
 import * as api from "./api.js";
-import { ago, bytes, card, code, duration, gauge, groups, h, link, mark, number, quantity, quiet, table } from "./dom.js";
-import { live, namespacePicker, objectLink, ROWS_MAX, serverPager } from "./lists.js";
+import { ago, bytes, card, code, duration, gauge, groups, h, link, mark, number, quantity, quiet } from "./dom.js";
+import { isPart, live, namespacePicker, objectLink, serverPager } from "./lists.js";
+import { may } from "./permissions.js";
 import { hasLostNode } from "./pod.js";
 import { restorePoints } from "./restore.js";
+import { ROWS_MAX, table } from "./table.js";
 
 const PODS_MAX = 3;
 const OPERATIONS_MAX = 50;
@@ -33,11 +35,9 @@ export async function claims(body, parameters, signal) {
       ["Node", node, "titled"],
       ["Last backup", backup, "long titled"],
       ["Pods", users, "long"],
-    ], rows.flat(), "There are no claims."), serverPager("claims", parameters, list));
+    ], rows.flat(), "There are no claims.", { isPart: isPart(list, after) }), serverPager("claims", parameters, list));
   }));
-  // Most users may not read the operations, and should not be refused every few seconds.
-  const mayRead = await operations().then(() => true, (error) => error.code !== 403);
-  if (mayRead) body.append(live(signal, 3, async () => operationCard(await operations(), namespace)));
+  if (may("list", "configmaps", { namespace: "kube-system" })) body.append(live(signal, 3, async () => operationCard(await operations(), namespace)));
 }
 
 /**
@@ -45,21 +45,17 @@ export async function claims(body, parameters, signal) {
  * @returns {Promise<Map<string, Json>>}
  */
 async function builtInVolumes() {
-  const { items } = await api.get("/api/v1/persistentvolumes").catch((error) => (error.code === 403 ? { items: [] } : Promise.reject(error)));
+  const { items } = may("list", "persistentvolumes") ? await api.get("/api/v1/persistentvolumes") : { items: [] };
   const own = items.filter(({ metadata }) => metadata.annotations?.["pv.kubernetes.io/provisioned-by"] === PROVISIONER);
   return new Map(own.map((volume) => [volume.spec.claimRef?.uid, volume]));
 }
-
-/** @type {Promise<boolean> | undefined} */
-let mayListNodes;
 
 /**
  * The host names of the nodes that are Ready; undefined for a user who may not list them.
  * @returns {Promise<Set<string> | undefined>}
  */
 async function readyHosts() {
-  mayListNodes ??= api.page("/api/v1/nodes", { limit: 1 }).then(() => true, (error) => error.code !== 403);
-  if (!(await mayListNodes)) return undefined;
+  if (!may("list", "nodes")) return undefined;
   const { items } = await api.get("/api/v1/nodes");
   const ready = items.filter(({ status }) => status?.conditions?.some((found) => found.type === "Ready" && found.status === "True"));
   return new Set(ready.map(({ metadata }) => metadata.labels?.["kubernetes.io/hostname"] ?? metadata.name));

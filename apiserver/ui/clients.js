@@ -1,8 +1,9 @@
 // Which client loads this server: the facts of `kontiki top clients`, `top watches` and `top writes`.
 
 import * as api from "./api.js";
-import { ago, bytes, card, duration, h, mark, number, problem, quiet, show, table } from "./dom.js";
-import { paged } from "./lists.js";
+import { ago, bytes, card, duration, h, mark, number, problem, quiet } from "./dom.js";
+import { show } from "./show.js";
+import { table } from "./table.js";
 
 const ROWS_MAX = 25;
 
@@ -17,8 +18,8 @@ const lag = ({ lagSeconds }) => (lagSeconds >= 1 ? mark("warn", duration(lagSeco
 
 /** @type {(report: Json, parameters: ViewParameters) => Child} */
 function page({ clients, watches, watchCount, writes }, parameters) {
-  const [clientRows, clientPager] = paged("clients", parameters, clients, "clients", 10);
-  const [writeRows, writePager] = paged("clients", parameters, writes, "writes", 10);
+  /** @param {string} key */
+  const pages = (key) => ({ paging: { view: "clients", parameters, key, size: 10 } });
   return [
     h("h1", {}, "Clients and watches"),
     card("Requests to this server since its start", table([
@@ -30,7 +31,7 @@ function page({ clients, watches, watchCount, writes }, parameters) {
       ["Listed", (row) => bytes(row.listBytes), "number"],
       ["Watches", count("watches"), "number"],
       ["Cut", count("cutWatches"), "number"],
-    ], clientRows, "No client has sent a request."), clientPager),
+    ], clients, "No client has sent a request.", pages("clients"))),
     card(watchCount > ROWS_MAX ? `The ${ROWS_MAX} slowest of ${number(watchCount)} watches` : "Watches", table([
       ["Client", client, "long"],
       ["Watched", (row) => row.target, "long"],
@@ -40,6 +41,6 @@ function page({ clients, watches, watchCount, writes }, parameters) {
     ], watches.slice(0, ROWS_MAX), "No watch is open.")),
     card("Writes", table([
       ["Resource", (row) => row.resource, "long"], ["Writer", (row) => row.manager, "long"], ["Writes", count("writes"), "number"],
-    ], writeRows, "Nothing was written through this server."), writePager),
+    ], writes, "Nothing was written through this server.", pages("writes"))),
   ];
 }

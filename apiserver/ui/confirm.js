@@ -2,7 +2,7 @@
 // says what it will do, and sends it only after a second click.
 
 import * as api from "./api.js";
-import { h, problem, quiet, warningList } from "./dom.js";
+import { h, notify, problem, quiet, warningList } from "./dom.js";
 
 /**
  * @typedef {object} Proposal
@@ -17,30 +17,31 @@ import { h, problem, quiet, warningList } from "./dom.js";
  * @property {string} title
  * @property {() => Promise<Proposal>} propose Makes the dry run. It is called again when the user changes the field.
  * @property {() => Promise<Child>} [field]
+ * @property {boolean} [hasPreview] Whether the server makes the dry run also without Edit.
  */
 
-const NOTICE_SECONDS = 10;
-
 /**
- * A view keeps a button that equals its successor, so `id` must name everything that the repair has captured.
  * @param {string} id
  * @param {Repair} repair
  */
 export function repairButton(id, repair) {
-  const { edit } = api.current();
-  const attributes = { id, type: "button", disabled: !edit, title: edit ? repair.title : "Switch on Edit first." };
+  const isEnabled = api.current().edit || repair.hasPreview;
+  const attributes = { id, type: "button", disabled: !isEnabled, title: isEnabled ? repair.title : "Switch on Edit first." };
   return h("button", { ...attributes, onclick: () => ask(repair) }, repair.verb);
 }
 
-export const editHint = () => !api.current().edit && quiet("Switch on Edit to use the buttons.");
+/** @param {Child[]} buttons Those that the user may not use are null. */
+export const withEditHint = (...buttons) => [!api.current().edit && buttons.some(Boolean) && quiet("Switch on Edit to use the buttons."), buttons];
 
 /** @param {Repair} repair */
 async function ask({ verb, title, propose, field }) {
+  const { edit } = api.current();
   const fields = h("div");
   const outcome = h("div", { "aria-live": "polite" }, quiet("Checking…"));
   const confirm = h("button", { id: "confirm", class: "primary", disabled: true }, verb);
   const cancel = h("button", { id: "cancel", autofocus: true }, "Cancel");
-  const dialog = h("dialog", { "aria-label": title }, h("h2", {}, title), fields, outcome, h("p", { class: "controls" }, cancel, confirm));
+  const dialog = h("dialog", { "aria-label": title }, h("h2", {}, title), fields, outcome,
+    h("p", { class: "controls" }, !edit && quiet("Switch on Edit first."), cancel, confirm));
 
   cancel.onclick = () => dialog.close();
   dialog.onclose = () => dialog.remove();
@@ -62,7 +63,7 @@ async function ask({ verb, title, propose, field }) {
       if (!dialog.open) notify(problem(error));
     }
     dialog.inert = false;
-    api.events.dispatchEvent(new Event("changed"));
+    api.refresh();
   };
 
   let rounds = 0;
@@ -76,7 +77,7 @@ async function ask({ verb, title, propose, field }) {
 
     outcome.replaceChildren(h("div", {}, proposal.effect, warningList(proposal.warnings)));
     confirm.onclick = () => carryOut(proposal);
-    confirm.disabled = false;
+    confirm.disabled = !edit;
   };
 
   fields.oninput = check;
@@ -86,11 +87,4 @@ async function ask({ verb, title, propose, field }) {
   } catch (error) {
     fail(error);
   }
-}
-
-/** @param {Child} text */
-function notify(text) {
-  const notice = h("div", {}, text);
-  document.querySelector("#notice")?.replaceChildren(notice);
-  setTimeout(() => notice.remove(), NOTICE_SECONDS * 1000);
 }

@@ -14,38 +14,15 @@ export const h = (tag, attributes, ...children) => filled(document.createElement
 /** @type {(tag: "svg" | "rect" | "path", attributes: Json, ...children: Child[]) => SVGElement} */
 export const svg = (tag, attributes, ...children) => filled(document.createElementNS(SVG, tag), attributes, children);
 
-/** @type {<T extends Element>(element: T, attributes: Json | undefined, children: Child[]) => T} */
+/** @type {<T extends Element>(element: T, attributes: Json | undefined, children: any[]) => T} */
 function filled(element, attributes, children) {
   for (const [name, value] of Object.entries(attributes ?? {})) {
-    if (name.startsWith("on")) element.addEventListener(name.slice(2), value);
+    if (name.startsWith("on")) element[name] = value;
     else if (value !== false && value != null) element.setAttribute(name, value === true ? "" : value);
   }
-  element.append(...present(children));
+  element.append(...children.flat(Infinity).filter((child) => child !== false && child != null));
   return element;
 }
-
-const present = (children) => children.flat(Infinity).filter((child) => child !== false && child != null);
-
-/** Replaces the children, unless that changes nothing or would take away text that the user has selected. */
-export function show(parent, ...children) {
-  const fresh = present(children);
-  // What the user has unfolded stays so.
-  const folds = fresh.flatMap((child) => (child instanceof Element ? [...child.querySelectorAll("details")] : []));
-  parent.querySelectorAll("details").forEach((old, index) => old.open && folds[index]?.setAttribute("open", ""));
-  const selection = getSelection();
-  const isSelected = selection && !selection.isCollapsed && parent.contains(selection.anchorNode);
-  const isSame = fresh.length === parent.childNodes.length &&
-    fresh.every((child, index) => parent.childNodes[index].isEqualNode(child));
-  if (isSame || isSelected) return;
-  const scrolled = [...parent.querySelectorAll(".scroll, pre")].map((old) => [old.scrollLeft, old.scrollTop]);
-  const focused = parent.contains(document.activeElement) && identity(document.activeElement);
-  parent.replaceChildren(...fresh);
-  parent.querySelectorAll(".scroll, pre").forEach((box, index) => box.scrollTo(...(scrolled[index] ?? [0, 0])));
-  if (focused) [...parent.querySelectorAll("a, button")].find((control) => identity(control) === focused)?.focus({ preventScroll: true });
-}
-
-/** @param {Element | null} control A link or a button. */
-const identity = (control) => control?.getAttribute("href") ?? control?.id;
 
 /** @type {(title: Child, ...children: Child[]) => HTMLElement} */
 export const card = (title, ...children) => h("section", {}, h("h2", {}, title), children);
@@ -55,6 +32,15 @@ export const problem = (error) => h("p", { class: "bad", role: "alert" }, error.
 
 /** @param {string[]} [texts] */
 export const warningList = (texts) => !!texts?.length && h("ul", { class: "warnings" }, texts.map((text) => h("li", {}, mark("warn", ""), text)));
+
+const NOTICE_SECONDS = 10;
+
+/** @param {Child} text Appears at the bottom of the window for a moment. */
+export function notify(text) {
+  const notice = h("div", {}, text);
+  document.querySelector("#notice")?.replaceChildren(notice);
+  setTimeout(() => notice.remove(), NOTICE_SECONDS * 1000);
+}
 
 /** The order of lists that show problems first. */
 export const SEVERITY = { bad: 0, warn: 1, good: 2, quiet: 3 };
@@ -103,14 +89,6 @@ export function link(view, parameters, ...children) {
 /** A query string without the parameters that are empty. */
 export function query(parameters) {
   return new URLSearchParams(Object.entries(parameters).filter(([, value]) => value != null && value !== ""));
-}
-
-/** @type {(columns: Column[], rows: unknown[], empty?: string) => HTMLElement} */
-export function table(columns, rows, empty) {
-  if (!rows.length) return h("p", { class: "quiet" }, empty);
-  const head = h("tr", {}, columns.map(([title, , kind]) => h("th", { class: kind, scope: "col" }, title)));
-  const line = (row) => h("tr", {}, columns.map(([title, cell, kind]) => h("td", { class: kind, "data-title": title }, cell(row))));
-  return h("div", { class: "scroll" }, h("table", {}, h("thead", {}, head), h("tbody", {}, rows.map(line))));
 }
 
 export const number = (value) => Math.round(value).toLocaleString("en-US");

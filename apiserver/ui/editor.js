@@ -5,9 +5,9 @@ import * as api from "./api.js";
 import { lineDiff, merge } from "./diff.js";
 import { card, code, h, link, problem, quiet, warningList } from "./dom.js";
 import { qualified } from "./lists.js";
-import { isSecret, manifestLines, unmasked } from "./manifest.js";
+import { isSecret, manifestLines, overwrittenValues, unmasked } from "./manifest.js";
 
-/** @typedef {{base: Json, text: string}} Draft `base` is the version of the object that the text was made from. */
+/** @typedef {{origin: Json, base: Json, text: string}} Draft The text was made from the version `origin`, and merged with `base`. */
 
 /** @type {Map<string, Draft>} The unsaved texts by user and path. They outlast a change of the view, and stay out of any storage. */
 const drafts = new Map();
@@ -27,7 +27,7 @@ export async function editor(body, { groupVersion, plural, kind }, target) {
     link("objects", target, "Manifest"), link("timeline", target, "History")));
   const key = `${api.current().user} ${path}`;
   const base = drafts.get(key)?.base ?? await api.exact(path);
-  body.append(new Editor(path, key, target, { base, text: drafts.get(key)?.text ?? textOf(base) }).element);
+  body.append(new Editor(path, key, target, drafts.get(key) ?? { origin: base, base, text: textOf(base) }).element);
 }
 
 class Editor {
@@ -37,10 +37,11 @@ class Editor {
    * @param {ObjectName} target
    * @param {Draft} draft
    */
-  constructor(path, key, target, { base, text }) {
+  constructor(path, key, target, { origin, base, text }) {
     this.path = path;
     this.key = key;
     this.target = target;
+    this.origin = origin;
     this.base = base;
     const { edit } = api.current();
     this.input = h("textarea", { id: "manifest", "aria-label": "Manifest", wrap: "off", spellcheck: "false", autocapitalize: "off", autocomplete: "off" });
@@ -63,7 +64,7 @@ class Editor {
   /** Keeps the text, and removes a review that no longer describes it. */
   changed() {
     if (this.input.value === textOf(this.base)) drafts.delete(this.key);
-    else drafts.set(this.key, { base: this.base, text: this.input.value });
+    else drafts.set(this.key, { origin: this.origin, base: this.base, text: this.input.value });
     this.outcome.replaceChildren();
   }
 
@@ -111,14 +112,14 @@ class Editor {
     }
     const difference = this.difference(object);
     if (!difference) return [h("p", {}, "The server would store the object unchanged."), warningList(warnings)];
-    return [h("h3", {}, "The dry run has passed. Saving makes these changes:"), difference, warningList(warnings),
+    return [h("h3", {}, "The dry run has passed. Saving makes these changes:"), difference, warningList([...this.overwritten(object), ...warnings]),
       h("p", {}, this.button("save", "Save", () => this.save()))];
   }
 
   async save() {
     const { object, warnings } = await this.send({});
     const difference = this.difference(object);
-    [this.base, this.input.value] = [object, textOf(object)];
+    [this.origin, this.base, this.input.value] = [object, object, textOf(object)];
     this.changed();
     return [h("p", { class: "controls" }, "The object was saved.", link("objects", this.target, "Show the object")), difference, warningList(warnings)];
   }
@@ -133,9 +134,17 @@ class Editor {
     this.input.value = lines.map((line) => (line.trim() === version(this.base) ? line.replace(version(this.base), version(present)) : line)).join("\n");
     this.base = present;
     this.changed();
+
+    // Only the server parses the text. If it refuses it now, the review reports that, and warns later.
+    const overwritten = isSecret(present) ? await this.send({ dryRun: "All" }).then(({ object }) => this.overwritten(object), () => []) : [];
     return [h("h3", {}, "Changes of other writers"), difference ?? h("p", {}, "Only the version has changed."),
-      warningList(hasOverlap ? ["You have changed some of the same lines. The text keeps yours there."] : []),
+      warningList(hasOverlap ? ["You have changed some of the same lines. The text keeps yours there.", ...overwritten] : overwritten),
       h("p", {}, "The text is now based on the present version. Review it again.")];
+  }
+
+  /** @param {Json} edited The result of a dry run. */
+  overwritten(edited) {
+    return overwrittenValues(this.origin, this.base, edited).map((path) => `You and another writer have both changed ${path}. The text keeps your value.`);
   }
 
   /**

@@ -2,12 +2,14 @@
 // the times from it, and shows no values, manifests or notes.
 
 import * as api from "./api.js";
-import { ago, bytes, clock, groups, h, link, mark, number, quiet, table } from "./dom.js";
-import { live, namespacePicker, paged, qualified, scope, scopeNote } from "./lists.js";
+import { ago, bytes, clock, groups, h, link, mark, number, quiet } from "./dom.js";
+import { isPart, live, namespacePicker, qualified } from "./lists.js";
+import { may } from "./permissions.js";
+import { paged, table } from "./table.js";
 
 const METADATA = "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1";
 const STORES = { secrets: "Secrets", configmaps: "ConfigMaps" };
-/** Number of records that are listed of each store and namespace. Only those on the page are read whole. */
+/** Number of records that are listed of each store. Only those on the page are read whole. */
 const RECORDS_MAX = 2000;
 /** A record has at most 1 MiB, which gzip could expand a thousandfold. Large charts take a few MiB. */
 const RELEASE_BYTES_MAX = 32 << 20;
@@ -26,21 +28,21 @@ const summaries = new Map();
 export async function helm(body, parameters, signal) {
   const { namespace, release } = parameters;
   body.append(release
-    ? h("div", { class: "controls" }, h("h1", {}, `Release ${qualified({ namespace, name: release })}`), link("helm", {}, "All releases"))
+    ? h("div", { class: "controls" }, h("h1", {}, `Release ${qualified({ namespace, name: release })}`), link("helm", { namespace }, "All releases"))
     : h("div", { class: "controls" }, h("h1", {}, "Helm releases"), namespacePicker("helm", { namespace })));
-  const scopes = await Promise.all(Object.keys(STORES).map((store) => scope(store, namespace)));
   // The newest revision of a release is never superseded.
   const labelSelector = `owner=helm,${release ? `name=${release}` : "status!=superseded"}`;
   body.append(live(signal, 10, async () => {
-    const lists = await Promise.all(Object.keys(STORES).map((store, index) => records(store, scopes[index], labelSelector)));
+    const lists = await Promise.all(Object.keys(STORES).map((store) => records(store, namespace, labelSelector)));
     const all = lists.flatMap(({ found }) => found).sort((one, other) => other.revision - one.revision);
     const newest = () => groups(all, (record) => `${qualified(record)} ${record.store}`)
       .sort(([one], [other]) => one.localeCompare(other)).map(([, [first]]) => first);
-    const [shown, pager] = paged("helm", parameters, release ? all : newest());
+    const [shown, pager] = paged({ view: "helm", parameters }, release ? all : newest());
     const rows = [];
     // One after the other, so that only one record is expanded at a time.
     for (const record of shown) if (!signal.aborted) rows.push({ ...record, ...await summary(record) });
-    return h("section", {}, table(columns(!release), rows, `No ${release ? "revisions" : "releases"} were found.`), pager, lists.map(({ note }) => note));
+    return h("section", {}, table(columns(!release), rows, `No ${release ? "revisions" : "releases"} were found.`, { isPart: !!pager }), pager,
+      lists.map(({ note }) => note));
   }));
 }
 
@@ -66,30 +68,24 @@ function columns(hasNames) {
 
 /**
  * @param {string} store
- * @param {Scope} visible
+ * @param {string | undefined} namespace
  * @param {string} labelSelector
  * @returns {Promise<{found: ReleaseRecord[], note: Child}>}
  */
-async function records(store, visible, labelSelector) {
-  let isRefused = visible.namespaces.length === 0;
-  const lists = await Promise.all(visible.namespaces.map((namespace) =>
-    api.page(api.pathOf("v1", store, namespace), { labelSelector, limit: RECORDS_MAX }, METADATA).catch((error) => {
-      if (error.code !== 403) throw error;
-      isRefused = true;
-      return /** @type {Json} */ ({ items: [] });
-    })));
-  const found = lists.flatMap(({ items }) => items ?? []).map(({ metadata }) => {
+async function records(store, namespace, labelSelector) {
+  if (!may("list", store, { namespace })) {
+    return { found: [], note: h("p", { class: "warn" }, `You may not list ${STORES[store]} here, so the releases that Helm keeps in them are not shown.`) };
+  }
+
+  const list = await api.page(api.pathOf("v1", store, namespace), { labelSelector, limit: RECORDS_MAX }, METADATA);
+  const found = (list.items ?? []).map(({ metadata }) => {
     const { name, version, status = "unknown" } = metadata.labels;
     return { store, metadata, namespace: metadata.namespace, name, revision: Number(version), status };
   });
-  const isCut = lists.some((list) => list.isCut || list.metadata?.continue);
   return {
     found: found.filter(({ name, revision }) => name && Number.isInteger(revision)),
-    note: [
-      isRefused ? h("p", { class: "warn" }, `You may not list ${STORES[store]} here, so the releases that Helm keeps in them are not shown.`)
-        : scopeNote("helm", STORES[store], visible),
-      isCut && h("p", { class: "warn" }, `Only the first ${number(RECORDS_MAX)} ${STORES[store]} of Helm were read, so revisions are missing. Choose a namespace.`),
-    ],
+    note: isPart(list) &&
+      h("p", { class: "warn" }, `Only the first ${number(RECORDS_MAX)} ${STORES[store]} of Helm were read, so revisions are missing. Choose a namespace.`),
   };
 }
 

@@ -37,6 +37,20 @@ export function manifestLines(object, earlier = object) {
 }
 
 /**
+ * The hidden values that another writer has changed and an edit changes again. Their masks are equal, so no merge of lines finds them.
+ * @param {Json} origin The version on which the edit has begun.
+ * @param {Json} present
+ * @param {Json} edited
+ */
+export function overwrittenValues(origin, present, edited) {
+  return [...hiddenMaps(present)].flatMap(([path, theirs = {}]) => {
+    const [old = {}, ours = {}] = [origin, edited].map((version) => hiddenMaps(version).get(path));
+    const keys = Object.keys({ ...old, ...theirs }).filter((key) => theirs[key] !== old[key] && ours[key] !== theirs[key]);
+    return keys.map((key) => `${path.replace(" ", ".")}.${key}`);
+  });
+}
+
+/**
  * Puts the values of an object back where a text still has their masks. Any other mask is an error, so none is ever stored.
  * @param {string} text
  * @param {Json} object

@@ -1,10 +1,14 @@
 // Ingresses and Services with the backends that their requests reach.
 
 import * as api from "./api.js";
-import { card, code, groups, h, mark, number, quiet, table } from "./dom.js";
-import { live, namespacePicker, objectLink, qualified, ROWS_MAX, serverPager } from "./lists.js";
+import { card, code, groups, h, mark, number, quiet } from "./dom.js";
+import { isPart, live, namespacePicker, objectLink, qualified, serverPager } from "./lists.js";
+import { may } from "./permissions.js";
+import { ROWS_MAX, table } from "./table.js";
 
 const SERVICE_NAME = "kubernetes.io/service-name";
+const PROXY_NAME = "service.kubernetes.io/service-proxy-name";
+const INGRESS_NAMESPACE = "kontiki-ingress";
 /** Number of backends of a Service, and of paths of an Ingress, that a row names. */
 const LISTED_MAX = 5;
 
@@ -27,11 +31,13 @@ async function services(parameters) {
     ["Address", (service) => [service.spec.clusterIP, addresses(service)]],
     ["Ports", ({ spec }) => listed(spec.ports ?? [], port)],
     ["Backends", (service) => [health(service, backendsOf(service)), listed(backendsOf(service), backend)], "long"],
-  ], list.items, "There are no Services."), serverPager("network", parameters, list));
+  ], list.items, "There are no Services.", { isPart: isPart(list, parameters.after) }), serverPager("network", parameters, list));
 }
 
 /** @param {ViewParameters} parameters */
 async function ingresses(parameters) {
+  if (!may("list", "ingresses.networking.k8s.io", { namespace: parameters.namespace })) return null;
+
   const list = await api.page(api.pathOf("networking.k8s.io/v1", "ingresses", parameters.namespace), { limit: ROWS_MAX, continue: parameters.ingress });
   const paths = [...new Set(list.items.flatMap((ingress) => routes(ingress).slice(0, LISTED_MAX).flatMap(({ path }) => path ?? [])))];
   const found = await Promise.all(paths.map(api.optional));
@@ -49,7 +55,7 @@ async function ingresses(parameters) {
     ["Class", ({ spec }) => spec.ingressClassName],
     ["Address", addresses],
     ["Backends", (ingress) => listed(routes(ingress), (route) => h("div", {}, code(route.match), " → ", destination(route))), "long"],
-  ], list.items, "There are no Ingresses."), serverPager("network", parameters, list, "ingress"));
+  ], list.items, "There are no Ingresses.", { isPart: isPart(list, parameters.ingress) }), serverPager("network", parameters, list, "ingress"));
 }
 
 /**
@@ -74,7 +80,7 @@ async function readBackends(namespace, all) {
   const { items } = await api.get(api.pathOf("discovery.k8s.io/v1", "endpointslices", namespace), { labelSelector });
   const slices = new Map(groups(items, ({ metadata }) => `${metadata.namespace}/${metadata.labels[SERVICE_NAME]}`));
   return ({ metadata }) => {
-    const endpoints = (slices.get(qualified(metadata)) ?? []).flatMap((slice) => slice.endpoints ?? []);
+    const endpoints = (slices.get(qualified(metadata)) ?? []).flatMap(({ endpoints, ports }) => (endpoints ?? []).map((one) => ({ ...one, ports })));
     // A pod with two address families is in two slices.
     const distinct = groups(endpoints, (one) => one.targetRef?.uid ?? one.addresses[0]).map(([, [first]]) => first);
     return distinct.sort((one, other) => (one.conditions?.ready ?? true) - (other.conditions?.ready ?? true));
@@ -85,10 +91,20 @@ async function readBackends(namespace, all) {
  * @param {Json} service
  * @param {Json[]} backends
  */
-function health({ spec }, backends) {
+function health({ metadata, spec }, backends) {
   if (spec.externalName) return quiet(spec.externalName);
+
+  // Each node answers at these addresses itself, so they need no endpoints.
+  const isBuiltIn = metadata.labels?.[PROXY_NAME] === "kontiki-dns" || metadata.namespace === INGRESS_NAMESPACE;
+  if (isBuiltIn && !spec.selector) return quiet("built into each node");
+
   const selector = Object.entries(spec.selector ?? {}).map((pair) => pair.join("=")).join(",");
   if (!backends.length) return mark("bad", selector ? `no running pod matches ${selector}` : "no endpoints");
+
+  // The endpoints lack a port whose `targetPort` is a name that no container has.
+  const unserved = spec.ports?.find(({ name = "" }) => !backends.some(({ ports }) => ports?.some((port) => (port.name ?? "") === name)));
+  if (selector && unserved) return mark("bad", `no pod has the port ${unserved.targetPort}`);
+
   const ready = backends.filter(({ conditions }) => conditions?.ready !== false).length;
   return mark(ready === backends.length ? "good" : ready ? "warn" : "bad", `${number(ready)} of ${number(backends.length)} ready`);
 }

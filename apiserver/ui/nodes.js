@@ -2,9 +2,11 @@
 
 import * as api from "./api.js";
 import { charts } from "./charts.js";
-import { age, ago, bytes, card, code, cores, gauge, h, link, mark, quantity, quiet, table } from "./dom.js";
-import { eventsOf, eventTable, live, objectLink, ROWS_MAX, serverPager } from "./lists.js";
+import { age, ago, bytes, card, code, cores, gauge, h, link, mark, quantity, quiet } from "./dom.js";
+import { eventsOf, eventTable, isPart, live, objectLink, serverPager } from "./lists.js";
 import { objectTable } from "./objects.js";
+import { may } from "./permissions.js";
+import { ROWS_MAX, table } from "./table.js";
 
 const HOSTNAME = "kubernetes.io/hostname";
 
@@ -19,15 +21,15 @@ export async function nodes(body, parameters, signal) {
   }
   body.append(live(signal, 10, async () => {
     const list = await api.page("/api/v1/nodes", { limit: ROWS_MAX, continue: after });
-    return h("section", {}, await nodeTable(list.items), serverPager("nodes", parameters, list));
+    return h("section", {}, await nodeTable(list.items, isPart(list, after)), serverPager("nodes", parameters, list));
   }));
 }
 
-/** @param {Json[]} items */
-async function nodeTable(items) {
+/** @type {(items: Json[], isPart?: boolean) => Promise<Child>} */
+async function nodeTable(items, isPart) {
   // The server asks the agent of each selected node.
   const hosts = items.filter(isReady).flatMap(({ metadata }) => metadata.labels?.[HOSTNAME] ?? []);
-  const measured = hosts.length === 0 ? { items: [] }
+  const measured = hosts.length === 0 || !may("list", "nodes.metrics.k8s.io") ? { items: [] }
     : await api.get("/apis/metrics.k8s.io/v1beta1/nodes", { labelSelector: `${HOSTNAME} in (${hosts})` }).catch(() => ({ items: [] }));
   /** @type {(resource: string, format: (value: number) => string) => Column[1]} */
   const use = (resource, format) => ({ metadata, status }) => {
@@ -43,7 +45,7 @@ async function nodeTable(items) {
     ["Age", ({ metadata }) => age(metadata.creationTimestamp), "number"],
     ["CPU", use("cpu", cores), "long titled"],
     ["Memory", use("memory", bytes), "long"],
-  ], items, "The cluster has no nodes.");
+  ], items, "The cluster has no nodes.", { isPart });
 }
 
 /** @param {Json} node */

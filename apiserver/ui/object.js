@@ -1,9 +1,12 @@
-// The history of one object: its versions, a difference, the last writer of each field, revert and undelete.
+// The history of one object: its versions, a difference, its failures, the last writer of each field, revert and undelete.
 
 import * as api from "./api.js";
-import { card, clock, counted, h, link, mark, problem, query, quiet, table, warningList } from "./dom.js";
-import { paged, qualified } from "./lists.js";
-import { differences, revertCard, value } from "./revert.js";
+import { card, clock, counted, h, link, mark, problem, query, quiet } from "./dom.js";
+import { evidenceCard, readEvidence } from "./evidence.js";
+import { live, qualified } from "./lists.js";
+import { may } from "./permissions.js";
+import { differences, revertButton, undeleteButton, value } from "./revert.js";
+import { table } from "./table.js";
 
 const VERSIONS_MAX = 100;
 const TONES = { created: "good", updated: "quiet", deleting: "warn", deleted: "bad" };
@@ -41,39 +44,55 @@ export function automaticSwitch(parameters) {
   return h("label", {}, h("input", { id: "automatic", type: "checkbox", checked: !!parameters.all, onchange }), " Automatic writes");
 }
 
-/** @type {(body: HTMLElement, target: ObjectName, parameters: ViewParameters) => Promise<void>} */
-export async function object(body, target, parameters) {
-  const [{ resource, namespace, name }, { from, to, all, revert }] = [target, parameters];
+/** @type {(body: HTMLElement, target: ObjectName, parameters: ViewParameters, signal: AbortSignal) => Promise<void>} */
+export async function object(body, target, parameters, signal) {
+  const [{ resource, namespace, name }, { from, to, all }] = [target, parameters];
   body.append(h("div", { class: "controls" }, h("h1", {}, `${resource} ${qualified(target)}`),
     link("objects", target, "Manifest"), link("timeline", { namespace }, "All changes"), automaticSwitch({ ...target, all })));
   const { groupVersion, plural } = await api.find(resource);
   const path = api.pathOf(groupVersion, plural, namespace, name);
-  const { versions, conflicts, since, hidden, isCut } = await api.get(path, { history: "versions", automatic: !!all, limit: VERSIONS_MAX });
-  const isDeleted = versions[0]?.change === "deleted";
-  if (isDeleted) body.append(undelete(target, versions[0]));
-  if (revert) body.append(await revertCard(target, revert).catch(problem));
-  if (conflicts.length) body.append(conflictsCard(conflicts));
-  const before = (row) => revisionBefore(versions, row);
-  const first = versions.find((row) => from === `rev:${row.revision - 1}` && row.request === "transactions");
-  if (from) body.append(await api.get(path, { history: "diff", from: first ? `rev:${before(first)}` : from, to }).then(diffCard, problem));
-  const [rows, pager] = paged("timeline", parameters, versions, "page", 10);
-  body.append(card("Versions", table([
+
+  body.append(live(signal, 10, async () => {
+    const report = await api.get(path, { history: "versions", automatic: !!all, limit: VERSIONS_MAX });
+    const { versions, conflicts } = report;
+    const isDeleted = versions[0]?.change === "deleted";
+    const first = versions.find((row) => from === `rev:${row.revision - 1}` && row.request === "transactions");
+
+    return [
+      isDeleted && deletionCard(target, versions[0]),
+      conflicts.length > 0 && conflictsCard(conflicts),
+      from && await api.get(path, { history: "diff", from: first ? `rev:${revisionBefore(versions, first)}` : from, to }).then(diffCard, problem),
+      versionsCard(report, target, parameters),
+      evidenceCard(await readEvidence(path), namespace, "timeline", parameters),
+      !isDeleted && await api.get(path, { history: "blame" }).then((blame) => blameCard(blame, parameters), problem),
+    ];
+  }));
+}
+
+/** @type {(report: Json, target: ObjectName, parameters: ViewParameters) => Child} */
+function versionsCard({ versions, since, hidden, isCut }, target, parameters) {
+  const mayRevert = versions[0]?.change !== "deleted" && may("update", target.resource, target);
+  const difference = ({ revision }) => link("timeline", { ...target, all: parameters.all, from: `rev:${revision - 1}`, to: `rev:${revision}` }, revision);
+
+  return card("Versions", table([
     ["Time", (row) => clock(row.time)],
-    ["Revision", ({ revision }) => link("timeline", { ...target, all, from: `rev:${revision - 1}`, to: `rev:${revision}` }, revision), "number"],
+    ["Revision", difference, "number"],
     ["Change", change],
     ["Writer", cause, "long"],
     ["Fields", (row) => row.fields.slice(0, 5).map((field) => h("div", {}, field.path)).concat(more(row)), "long"],
-    ["Revert", (row) => !isDeleted && row.change === "updated" && link("timeline", { ...target, all, revert: before(row) }, "Revert to before")],
-  ], rows, `No change was found. The history reaches back to ${clock(since.time)}.`), pager,
+    mayRevert && ["Repair", (row) => row.change === "updated" && revertButton(target, revisionBefore(versions, row)), "buttons"],
+  ], versions, `No change was found. The history reaches back to ${clock(since.time)}.`, { paging: { view: "timeline", parameters, size: 10 } }),
   h("p", { class: "quiet" }, hidden > 0 && `Not shown: ${counted(hidden, "automatic write")}. `,
-    (isCut || versions.length === VERSIONS_MAX) && "The timeline has the older changes.")));
-  if (isDeleted) return;
-  const { fields } = await api.get(path, { history: "blame" });
-  const [lines, linePager] = paged("timeline", parameters, fields.filter((row) => all || !row.path.startsWith("status.")), "fields");
-  body.append(card("Last writer of each field", table([
+    (isCut || versions.length === VERSIONS_MAX) && "The timeline has the older changes."));
+}
+
+/** @type {(report: Json, parameters: ViewParameters) => Child} */
+function blameCard({ fields }, parameters) {
+  return card("Last writer of each field", table([
     ["Field", (row) => row.path, "long"], ["Value", (row) => value(row.value), "long"],
     ["Writer", writer, "long"], ["Time", (row) => row.time && clock(row.time)],
-  ], lines, "The object has no fields."), linePager));
+  ], fields.filter((row) => parameters.all || !row.path.startsWith("status.")), "The object has no fields.",
+  { paging: { view: "timeline", parameters, key: "fields" } }));
 }
 
 function more({ fields, moreFields }) {
@@ -91,27 +110,7 @@ function diffCard({ from, to, fields }) {
   return card(`Difference between the revisions ${from.revision} and ${to.revision}`, differences(fields));
 }
 
-/** The first button lists what would come back. The second one, which needs Edit, brings it back. */
-function undelete(target, deletion) {
-  const outcome = h("div", { id: "outcome", "aria-live": "polite" });
-  const run = (dryRun, after) => async ({ target: button }) => {
-    button.disabled = true;
-    try {
-      const { items, warnings } = await api.bringBack("/kontiki/v1/undelete", { ...target, dryRun });
-      outcome.replaceChildren(h("div", {},
-        h("h3", {}, `${counted(items.length, "object")} ${dryRun ? "would come" : "came"} back`),
-        table([["Kind", (item) => item.kind], ["Name", (item) => item.name, "long wide"]], items, ""),
-        warningList(warnings), after()));
-    } catch (error) {
-      outcome.replaceChildren(problem(error));
-    }
-    button.disabled = false;
-  };
-  const { edit } = api.current();
-  const done = () => h("p", {}, link("timeline", { ...target, from: `rev:${deletion.revision}` }, "Show the object"));
-  const confirm = () => h("p", {}, h("button", { id: "undelete", disabled: !edit, onclick: run("", done) }, "Undelete"),
-    !edit && quiet(" Switch on Edit first."));
-  return card("This object is deleted",
-    h("div", {}, `It was deleted at ${clock(deletion.time)} by `, cause(deletion)),
-    h("p", {}, h("button", { id: "preview", onclick: run("All", confirm) }, "Preview undelete")), outcome);
+/** @type {(target: ObjectName, deletion: Json) => Child} */
+function deletionCard(target, deletion) {
+  return card("This object is deleted", h("div", {}, `It was deleted at ${clock(deletion.time)} by `, cause(deletion)), h("p", {}, undeleteButton(target)));
 }

@@ -1,11 +1,15 @@
-// Whether the cluster is healthy, and what to do if it is not: the facts of `kontiki status`.
+// Whether the cluster or a namespace is healthy, and what to do if it is not: the facts of `kontiki status`.
 
 import * as api from "./api.js";
 import { charts } from "./charts.js";
-import { command } from "./command.js";
-import { ago, bytes, card, clock, code, counted, duration, h, link, mark, number, problem, quiet, secondsSince, show, table, tile } from "./dom.js";
-import { objectLink, paged } from "./lists.js";
-import { revertButton } from "./repairs.js";
+import { advice, command } from "./command.js";
+import { ago, bytes, card, clock, counted, duration, h, link, mark, number, problem, quiet, secondsSince, tile } from "./dom.js";
+import { recoveredCard } from "./evidence.js";
+import { namespacePicker, objectLink } from "./lists.js";
+import { revertButton, undeleteButton } from "./revert.js";
+import { show } from "./show.js";
+import { paged, table } from "./table.js";
+import { workloadList } from "./workloads.js";
 
 /** @type {Record<string, Tone>} */
 const TONES = { healthy: "good", degraded: "warn", unavailable: "bad", critical: "bad", warning: "warn", info: "quiet" };
@@ -21,36 +25,48 @@ const PAUSE_SECONDS_MAX = 10;
 
 /** @type {View} */
 export async function overview(body, parameters, signal) {
+  const { namespace } = parameters;
+  const subject = namespace ? `namespace ${namespace}` : "cluster";
   const [heading, details] = [h("h1"), h("div", { class: "stack" })];
   const wait = () => {
-    heading.replaceChildren(mark("quiet", "Checking the cluster…"));
-    details.replaceChildren();
+    show(heading, mark("quiet", `Checking the ${subject}…`));
+    show(details);
   };
   wait();
-  const discovery = api.resources().catch(() => []);
+
   // A hidden tab does not ask, so its answer may be hours old.
-  document.addEventListener("visibilitychange", () => document.hidden || wait(), { signal });
-  body.append(heading, details, charts(signal, ["requests", "latency", "writes", "size", "cpu", "memory"]));
+  const waitIfVisible = () => {
+    if (document.hidden) return;
+    wait();
+    api.refresh();
+  };
+  document.addEventListener("visibilitychange", waitIfVisible, { signal });
+
+  body.append(h("div", { class: "controls" }, heading, namespacePicker("overview", { namespace })), details,
+    namespace ? workloadList({ namespace }, signal) : charts(signal, ["requests", "latency", "writes", "size", "cpu", "memory"]));
+
   api.repeat(signal, 5, async () => {
-    const status = await api.getWithin(STATUS_SECONDS_MAX, "/kontiki/v1/status");
+    const discovery = api.resources().catch(() => []);
+    const status = await api.getWithin(STATUS_SECONDS_MAX, `/kontiki/v1/${namespace ? "namespace-status" : "status"}`, { namespace });
     // The status does not wait long for the links to its subjects.
     const resources = await Promise.race([discovery, new Promise((resolve) => setTimeout(resolve, 1000, []))]);
-    const [title, content] = [headline(status), page(status, parameters, resources)];
-    // Selected text delays an update, but must not keep an earlier health on the page.
-    if (heading.textContent !== title.textContent) [heading, details].forEach((box) => box.replaceChildren());
-    show(heading, title);
-    show(details, content);
+    show(heading, headline(subject, status));
+    show(details, page(status, parameters, resources));
   }, (error) => {
-    heading.replaceChildren(headline({}));
-    details.replaceChildren(card("The status cannot be loaded", problem(error), h("p", {}, "On a server, try ", command`kontiki status`, ".")));
+    show(heading, headline(subject, {}));
+    show(details, card("The status cannot be loaded", problem(error), !namespace && h("p", {}, "On a server, try ", command`kontiki status`, ".")));
   }, PAUSE_SECONDS_MAX);
 }
 
-/** @param {Json} status */
-function headline({ health = "unknown", workers, findings = [] }) {
+/** @type {(subject: string, status: Json) => Child} */
+function headline(subject, { health = "unknown", workers, findings = [] }) {
   const down = findings.filter(({ name }) => name === "WorkloadDown").length;
-  if (down > 0) return mark("bad", `The cluster is ${health}; ${counted(down, "workload")} ${down > 1 ? "are" : "is"} down`);
-  if (health === "unknown") return mark("warn", "The health of the cluster is unknown");
+  if (down > 0) return mark("bad", `The ${subject} is ${health}; ${counted(down, "workload")} ${down > 1 ? "are" : "is"} down`);
+
+  if (health === "unknown") {
+    const isChanging = findings.length > 0 && findings.every((one) => one.health !== "unknown" || one.name === "NotSettled");
+    return mark("warn", isChanging ? `The ${subject} has not settled` : `The health of the ${subject} is unknown`);
+  }
 
   const unready = workers?.unreadyWorkloads?.length;
   const stalled = findings.filter(({ name }) => name === "RolloutStalled").length;
@@ -61,8 +77,8 @@ function headline({ health = "unknown", workers, findings = [] }) {
     failing > 0 && `${counted(failing, "pod")} ${failing > 1 ? "keep" : "keeps"} failing`,
   ].find(Boolean);
 
-  if (!trouble) return mark(TONES[health] ?? "warn", `The cluster is ${health}`);
-  return mark(TONES[health] === "bad" ? "bad" : "warn", `The cluster is ${health}; ${trouble}`);
+  if (!trouble) return mark(TONES[health] ?? "warn", `The ${subject} is ${health}`);
+  return mark(TONES[health] === "bad" ? "bad" : "warn", `The ${subject} is ${health}; ${trouble}`);
 }
 
 /** @type {(status: Json, parameters: ViewParameters, resources: Resource[]) => Child} */
@@ -70,12 +86,13 @@ function page(status, parameters, resources) {
   /** @type {Json[][]} Symptoms directly follow their cause. */
   const all = [];
   for (const one of status.findings) (one.cause ? all.at(-1) : undefined)?.push(one) ?? all.push([one]);
-  const [findings, pager] = paged("overview", parameters, all, "findings", FINDINGS_MAX);
+  const [findings, pager] = paged({ view: "overview", parameters, key: "findings", size: FINDINGS_MAX }, all);
   return [
-    h("div", { class: "tiles" }, tiles(status)),
+    !parameters.namespace && h("div", { class: "tiles" }, tiles(status)),
     findings.length > 0 && h("section", { id: "findings" }, h("h2", {}, "What to do"),
       h("ul", { class: "findings" }, findings.map((one) => incident(one, resources))), pager),
-    card("Servers", members(status)),
+    recoveredCard(status),
+    !parameters.namespace && card("Servers", members(status)),
   ];
 }
 
@@ -91,9 +108,9 @@ function incident([cause, ...symptoms], resources) {
   const steps = symptoms.filter((one) => one.cause.hasNextStep);
   /** @param {Json[]} some */
   const list = (some) => h("ul", { class: "tree" }, some.map((one) => h("li", {}, finding(one, resources))));
-  return h("li", {}, finding(cause, resources), shown.length > 0 && list(shown),
+  return h("li", { "data-key": `${cause.name} ${cause.subject}` }, finding(cause, resources), shown.length > 0 && list(shown),
     folded.length > 0 && h("details", {}, h("summary", {}, counted(folded.length, "further symptom")), list(folded)),
-    [...new Set((steps.length ? steps : [cause]).map(({ fix }) => fix))].map((fix) => h("p", {}, code(fix))));
+    [...new Set((steps.length ? steps : [cause]).map(({ fix }) => fix))].filter(Boolean).map(advice));
 }
 
 /** @type {(finding: Json, resources: Resource[]) => Child} */
@@ -104,7 +121,7 @@ function finding({ health, name, severity, subject, what, changes = [] }, resour
   return [
     h("p", { class: "controls" }, mark(OUTAGES.includes(name) ? "bad" : TONES[severity ?? health] ?? "warn", severity ?? health), name && h("strong", {}, name),
       resource ? objectLink(resource, { namespace: path.at(-2), name: path.at(-1) }, subject) : subject && quiet(subject),
-      health === "unknown" && quiet("not checked")),
+      health === "unknown" && name !== "NotSettled" && quiet("not checked")),
     h("p", {}, what),
     changes.map((change) => earlierChange(change, resources))];
 }
@@ -113,15 +130,17 @@ function finding({ health, name, severity, subject, what, changes = [] }, resour
  * A change that came before a finding, and need not be its cause.
  * @type {(change: Json, resources: Resource[]) => Child}
  */
-function earlierChange({ resource, namespace, name, before, time, user, client, change, what }, resources) {
+function earlierChange({ resource, namespace, name, before, time, user, client, what, undo = "" }, resources) {
   const target = { resource, namespace, name };
   const writer = client && user ? `${client} (user ${user})` : client || user || "the server";
   // Pushed images are no objects of the API.
   const isObject = resources.some((one) => one.resource === resource);
 
   return h("p", { class: "controls change" }, h("span", {}, quiet(`changed ${ago(time)} by ${writer}: `), what),
-    isObject && link("timeline", target, change === "deleted" ? "Undelete" : "History"),
-    isObject && change === "updated" && revertButton(target, before));
+    isObject && link("timeline", target, "History"),
+    // The server names no such command if Argo CD, Flux or the manifests folder would take it back.
+    /^kontiki\srevert\s/.test(undo) && revertButton(target, before),
+    /^kontiki\sundelete\s/.test(undo) && undeleteButton(target));
 }
 
 /** @param {Json} status */

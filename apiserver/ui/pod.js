@@ -1,19 +1,27 @@
-// One pod: why it is not running, its containers with their images, CPU and memory, its events and its log.
+// One pod: why it is not running, its containers with their images, CPU and memory, its events, its log and its failures.
 
 import * as api from "./api.js";
-import { editHint } from "./confirm.js";
-import { ago, bytes, card, code, cores, h, link, mark, quantity, quiet, table } from "./dom.js";
+import { withEditHint } from "./confirm.js";
+import { ago, bytes, card, code, cores, h, link, mark, quantity, quiet } from "./dom.js";
+import { evidenceCard, readEvidence } from "./evidence.js";
 import { eventsOf, eventTable, live, objectLink } from "./lists.js";
 import { containersOf, logCard } from "./log.js";
+import { may } from "./permissions.js";
 import { deleteButton } from "./repairs.js";
 import { reasons } from "./scheduling.js";
+import { table } from "./table.js";
+import { bounds } from "./usage.js";
 
 /** A node that does not answer must not delay the reason for the state of its pod. */
 const USAGE_SECONDS_MAX = 3;
 
 /** @type {View} */
 export async function pod(body, parameters, signal) {
-  body.append(live(signal, 5, () => podCard(parameters)), logCard(parameters, signal));
+  const path = api.pathOf("v1", "pods", parameters.namespace, parameters.pod);
+  body.append(
+    live(signal, 5, () => podCard(parameters)),
+    logCard(parameters, signal, async () => [await api.optional(path) ?? []].flat()),
+    live(signal, 10, async () => evidenceCard(await readEvidence(path), parameters.namespace, "workloads", parameters)));
 }
 
 const exit = ({ exitCode, reason }) => `exited with code ${exitCode}${reason ? ` (${reason})` : ""}`;
@@ -67,13 +75,13 @@ async function podCard(parameters) {
   const [events, usage] = await Promise.all([eventsOf(pod), isRunning ? usageOf(pod) : { absence: "no container is running." }]);
   const warning = state.tone === "warn" && events?.find((event) => event.type === "Warning");
   return h("section", {},
-    h("div", { class: "controls head" }, h("h2", {}, `Pod ${name}`), editHint(), deleteButton(pod)),
+    h("div", { class: "controls head" }, h("h2", {}, `Pod ${name}`), withEditHint(deleteButton(pod))),
     h("p", {}, mark(state.tone, state.text), pod.spec.nodeName && [" on node ", objectLink("nodes", { name: pod.spec.nodeName })],
       quiet(`, created ${ago(pod.metadata.creationTimestamp)}`)),
     h("p", { id: "why" }, state.why, warning && ` ${warning.message}`),
     h("p", { class: "controls" }, history, link("objects", { resource: "pods", namespace, name }, "Manifest"),
-      isRunning && link("terminal", { namespace, pod: name }, "Terminal")),
-    !pod.spec.nodeName && await reasons(parameters),
+      isRunning && may("create", "pods/exec", pod.metadata) && link("terminal", { namespace, pod: name }, "Terminal")),
+    !pod.spec.nodeName && may("list", "nodes") && await reasons(parameters),
     h("h3", {}, "Containers"),
     containerTable(pod, usage),
     h("h3", {}, "Events"),
@@ -85,7 +93,9 @@ async function podCard(parameters) {
  * @param {Json} pod
  * @returns {Promise<{containers?: Json[], absence?: string}>}
  */
-function usageOf({ metadata: { namespace, name } }) {
+async function usageOf({ metadata: { namespace, name } }) {
+  if (!may("get", "pods.metrics.k8s.io", { namespace, name })) return { absence: "you may not read the metrics of pods." };
+
   return api.getWithin(USAGE_SECONDS_MAX, api.pathOf("metrics.k8s.io/v1beta1", "pods", namespace, name))
     .catch((error) => ({ absence: error.code === 404 ? "the metrics API has no sample of this pod." : error.message }));
 }
@@ -118,12 +128,4 @@ function containerTable({ spec, status = {} }, usage) {
     spec.resources && h("p", {}, `The whole pod: CPU ${bounds(spec.resources, "cpu", cores)}; memory ${bounds(spec.resources, "memory", bytes)}.`),
     usage.absence && h("p", { class: "quiet" }, `The use of CPU and memory is not known: ${usage.absence}`),
   ];
-}
-
-/** @type {(resources: Json | undefined, resource: string, format: (value: number) => string) => string} */
-function bounds(resources, resource, format) {
-  return ["request", "limit"].map((bound) => {
-    const amount = resources?.[`${bound}s`]?.[resource];
-    return amount ? `${bound} ${format(quantity(amount))}` : `no ${bound}`;
-  }).join(", ");
 }

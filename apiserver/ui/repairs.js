@@ -1,24 +1,29 @@
-// The everyday repairs: restart, scale, delete a pod and revert a change. Each names the uid or the revision that the user has
-// seen, so it fails instead of hitting an object that has taken its place.
+// The everyday repairs: restart, scale, run a CronJob and delete a pod. Each names the uid that the user has seen, so it fails
+// instead of hitting an object that has taken its place. A user who may not make a repair gets no button for it.
 
 import * as api from "./api.js";
 import { repairButton } from "./confirm.js";
 import { counted, h } from "./dom.js";
 import { qualified } from "./lists.js";
-import { differences } from "./revert.js";
+import { may } from "./permissions.js";
 
 /** The annotation of `kubectl rollout restart`. */
 const RESTARTED_AT = "kubectl.kubernetes.io/restartedAt";
 const DRY_RUN = { dryRun: "All" };
+/** The name of a Job has 63 characters at most, and "-manual-" and five random ones follow this part. */
+const JOB_PREFIX_LENGTH_MAX = 50;
 
 /** @type {(...texts: (string | false | undefined)[]) => string[]} */
 const applying = (...texts) => texts.flatMap((text) => text || []);
 
 /**
  * @param {string} path
+ * @param {string} resource
  * @param {Json} workload
  */
-export function restartButton(path, { kind, metadata }) {
+export function restartButton(path, resource, { kind, metadata }) {
+  if (!may("patch", resource, metadata)) return null;
+
   const name = `${kind} ${qualified(metadata)}`;
 
   /** @param {Json} [options] */
@@ -48,9 +53,12 @@ export function restartButton(path, { kind, metadata }) {
 
 /**
  * @param {string} path
+ * @param {string} resource
  * @param {Json} workload
  */
-export function scaleButton(path, { kind, metadata }) {
+export function scaleButton(path, resource, { kind, metadata }) {
+  if (!may("patch", `${resource}/scale`, metadata)) return null;
+
   const name = `${kind} ${qualified(metadata)}`;
   const input = h("input", { id: "replicas", type: "number", min: 0, max: 2 ** 31 - 1, required: true });
   /** @type {Json} */
@@ -93,8 +101,44 @@ async function autoscalerOf(kind, { namespace, name }) {
   return items.find(({ spec }) => spec.scaleTargetRef.kind === kind && spec.scaleTargetRef.name === name);
 }
 
+/**
+ * Creates a Job like `kubectl create job --from`.
+ * @param {string} path
+ * @param {Json} cronJob
+ */
+export function runButton(path, { metadata: { namespace, name, uid } }) {
+  if (!may("create", "jobs.batch", { namespace })) return null;
+
+  const propose = async () => {
+    const { spec, status } = await api.send("GET", path).then((present) =>
+      (present.metadata.uid === uid ? present : Promise.reject(new Error("Another CronJob has taken this name."))));
+
+    const { labels, annotations } = spec.jobTemplate.metadata ?? {};
+    const metadata = {
+      generateName: `${name.slice(0, JOB_PREFIX_LENGTH_MAX).replace(/\.$/, "")}-manual-`,
+      labels,
+      annotations: { "cronjob.kubernetes.io/instantiate": "manual", ...annotations },
+      ownerReferences: [{ apiVersion: "batch/v1", kind: "CronJob", name, uid, controller: true }],
+    };
+
+    /** @param {Json} [options] */
+    const run = (options) => api.change("POST", api.pathOf("batch/v1", "jobs", namespace), { metadata, spec: spec.jobTemplate.spec }, options);
+    return {
+      effect: h("p", {}, "A Job starts from the template. The schedule does not change."),
+      warnings: applying(...(await run(DRY_RUN)).warnings,
+        spec.suspend && "The CronJob is suspended.",
+        status?.active?.length > 0 && "An earlier run has not ended. Both then run at once, whatever the concurrency policy says."),
+      send: () => run().then(({ object }) => `Job ${qualified(object.metadata)} was created.`),
+    };
+  };
+
+  return repairButton(`run-${uid}`, { verb: "Run now", title: `Run CronJob ${qualified({ namespace, name })}`, propose });
+}
+
 /** @param {Json} pod */
 export function deleteButton({ metadata, spec }) {
+  if (!may("delete", "pods", metadata)) return null;
+
   const name = qualified(metadata);
   const path = api.pathOf("v1", "pods", metadata.namespace, metadata.name);
   const owner = metadata.ownerReferences?.find(({ controller }) => controller);
@@ -112,29 +156,4 @@ export function deleteButton({ metadata, spec }) {
   });
 
   return repairButton(`delete-${metadata.uid}`, { verb: "Delete", title: `Delete pod ${name}`, propose });
-}
-
-/**
- * @param {ObjectName} target
- * @param {number} before The revision before the change.
- */
-export function revertButton({ resource, namespace, name }, before) {
-  const object = `${resource} ${qualified({ namespace, name })}`;
-  /** @param {Json} options */
-  const revert = (options) => api.bringBack("/kontiki/v1/revert", { resource, namespace, name, to: `rev:${before}`, ...options });
-
-  const propose = async () => {
-    const { from, fields, moreFields, warnings } = await revert(DRY_RUN);
-    if (!fields.length) throw new Error("The object already has the content that it had before this change.");
-
-    return {
-      effect: [h("p", {}, "The object gets the content that it had before this change, which also takes back later changes."), differences(fields)],
-      warnings: applying(...warnings,
-        moreFields > 0 && `Not shown: changes of ${counted(moreFields, "more field")}.`,
-        ["configmaps", "secrets"].includes(resource) && "Running pods keep their environment variables until you restart them."),
-      send: () => revert({ from: `rev:${from.revision}` }).then(() => `${object} was reverted.`),
-    };
-  };
-
-  return repairButton(`revert-${resource}-${name}-${before}`, { verb: "Revert", title: `Revert ${object}`, propose });
 }

@@ -2,8 +2,9 @@
 
 import * as api from "./api.js";
 import { command } from "./command.js";
-import { ago, bytes, card, clock, counted, h, link, quiet, table, warningList } from "./dom.js";
-import { field, paged, qualified } from "./lists.js";
+import { ago, bytes, card, clock, counted, h, link, quiet, warningList } from "./dom.js";
+import { field, qualified } from "./lists.js";
+import { table } from "./table.js";
 
 const PAGE_POINTS = 15;
 const KINDS = { scheduled: "scheduled backup", manual: "manual backup" };
@@ -23,7 +24,6 @@ export async function restorePoints(body, parameters) {
 
   const waiting = body.appendChild(quiet("Reading the backups…"));
   const { points, failures, isCut } = await api.get("/kontiki/v1/restore-points", { volume: spec.volumeName }).finally(() => waiting.remove());
-  const [shown, pager] = paged("claims", parameters, points, "page", PAGE_POINTS);
 
   /** @param {Json} point */
   const restore = ({ at }) => (into ? command`kontiki restore --volumes -n ${namespace} pvc/${name} --at ${at} --into=${into}`
@@ -42,6 +42,6 @@ export async function restorePoints(body, parameters) {
       ["Source", ({ kind, node }) => (kind === "kept" ? `kept on ${node}` : KINDS[kind] ?? kind)],
       ["Size", (point) => point.bytes != null && bytes(point.bytes), "number"],
       ["Command", restore, "long wide plain"],
-    ], shown, "No backup of this claim was found. Only built-in volumes are backed up."), pager,
+    ], points, "No backup of this claim was found. Only built-in volumes are backed up.", { paging: { view: "claims", parameters, size: PAGE_POINTS } }),
     isCut && h("p", { class: "quiet" }, `These are the newest ${counted(points.length, "point")}. An earlier time in the command finds an older one.`)));
 }

@@ -1,4 +1,6 @@
-// The state of a workload and of its rollout, from the object alone.
+// The state of a workload and of its rollout.
+
+import { counted } from "./dom.js";
 
 /** @typedef {{tone: Tone, text: string, why?: string}} WorkloadState */
 
@@ -24,16 +26,18 @@ export function podCounts(kind, { spec, status = {} }) {
 
 /**
  * Old pods can keep a workload ready while its new ones fail, so it is good only after its rollout has ended.
- * @type {(kind: string, workload: Json) => WorkloadState}
+ * @param {string} kind
+ * @param {Json} workload
+ * @param {Json[]} [children] The Jobs of a CronJob or the pods of a Job, each with its `state`.
+ * @returns {WorkloadState}
  */
-export function workloadState(kind, workload) {
-  const { metadata, spec, status = {} } = workload;
-  if (kind === "CronJob") return { tone: "quiet", text: spec.suspend ? "suspended" : spec.schedule };
+export function workloadState(kind, workload, children = []) {
+  if (kind === "CronJob") return cronJobState(workload, children);
+  if (kind === "Job") return jobState(workload, children);
 
-  const failure = condition(workload, "ReplicaFailure", "True") ?? condition(workload, "Failed", "True");
+  const { metadata, spec, status = {} } = workload;
+  const failure = condition(workload, "ReplicaFailure", "True");
   if (failure) return { tone: "bad", text: failure.reason, why: failure.message };
-  if (kind === "Job" && condition(workload, "Complete", "True")) return { tone: "quiet", text: "complete" };
-  if (kind === "Job") return spec.suspend ? { tone: "quiet", text: "suspended" } : { tone: "good", text: "running" };
 
   const { wanted, ready, outdated } = podCounts(kind, workload);
   const text = `${ready} of ${wanted} ready`;
@@ -48,3 +52,41 @@ export function workloadState(kind, workload) {
   if (spec.updateStrategy?.type === "OnDelete") return { tone, text: `${text}, not updated`, why: "A pod is updated only when you delete it." };
   return { tone, text: `${text}, rolling out` };
 }
+
+/**
+ * A Job has the condition Failed only after its last attempt, which can take hours.
+ * @type {(job: Json, pods: Json[]) => WorkloadState}
+ */
+function jobState(job, pods) {
+  const { spec, status = {} } = job;
+  const failure = condition(job, "Failed", "True") ?? condition(job, "FailureTarget", "True");
+  if (failure) return { tone: "bad", text: failure.reason, why: failure.message };
+  if (condition(job, "Complete", "True") ?? condition(job, "SuccessCriteriaMet", "True")) return { tone: "quiet", text: "complete" };
+  if (spec.suspend) return { tone: "quiet", text: "suspended" };
+  if (status.failed > 0) return { tone: "bad", text: "retrying", why: `${counted(status.failed, "pod")} failed so far.` };
+
+  const failing = pods.find(({ state }) => state.tone === "bad");
+  if (failing) return { tone: "bad", text: failing.state.text, why: failing.state.why };
+
+  // With the policy OnFailure, a container restarts in its pod and is ready until it fails again.
+  const hasRestarted = pods.some((pod) => pod.status?.containerStatuses?.some(({ restartCount }) => restartCount > 0));
+  if (hasRestarted) return { tone: "bad", text: "retrying", why: "A container has failed and was restarted." };
+  return status.ready > 0 ? { tone: "good", text: "running" } : { tone: "warn", text: "no pod is running" };
+}
+
+/** @type {(cronJob: Json, jobs: Json[]) => WorkloadState} */
+function cronJobState({ spec, status = {} }, jobs) {
+  const text = spec.suspend ? "suspended" : spec.schedule;
+  const last = newestFirst(jobs).find((job) => job.state.tone === "bad" || condition(job, "Complete", "True"));
+  const success = status.lastSuccessfulTime ?? "";
+
+  // The Job of a later success, or that of the failure itself, may have been deleted.
+  if (last?.state.tone === "bad" && last.metadata.creationTimestamp > success) {
+    return { tone: "bad", text: `${text}, last run failing`, why: `${last.metadata.name}: ${last.state.text}` };
+  }
+  const isEnded = !status.active?.length && !jobs.some(({ metadata }) => metadata.creationTimestamp >= status.lastScheduleTime);
+  return isEnded && status.lastScheduleTime > success ? { tone: "warn", text: `${text}, last run did not succeed` } : { tone: "quiet", text };
+}
+
+/** @param {Json[]} objects */
+export const newestFirst = (objects) => objects.toSorted((one, other) => other.metadata.creationTimestamp.localeCompare(one.metadata.creationTimestamp));

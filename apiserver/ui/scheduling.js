@@ -1,8 +1,9 @@
 // The scheduler's reason against each node for a pod that waits.
 
 import * as api from "./api.js";
-import { bytes, code, cores, h, mark, number, quiet, table } from "./dom.js";
-import { objectLink, paged } from "./lists.js";
+import { bytes, code, cores, h, mark, number, quiet } from "./dom.js";
+import { objectLink } from "./lists.js";
+import { table } from "./table.js";
 
 const NODES_MAX = 10;
 
@@ -11,9 +12,9 @@ export async function reasons(parameters) {
   const { namespace, pod } = parameters;
   const { nodes, message } = await api.get("/kontiki/v1/scheduling", { namespace, pod }).catch(({ message }) => ({ nodes: [], message }));
   nodes.sort((one, other) => one.name.localeCompare(other.name, "en", { numeric: true }));
-  const [rows, pager] = paged("workloads", parameters, nodes, "nodes", NODES_MAX);
+  const paging = { view: "workloads", parameters, key: "nodes", size: NODES_MAX };
   return [h("h3", {}, "Reason for each node"),
-    table([["Node", (node) => objectLink("nodes", node), "long"], ["Reason", reason, "long"]], rows, message ?? "The cluster has no nodes."), pager];
+    table([["Node", (node) => objectLink("nodes", node), "long"], ["Reason", reason, "long"]], nodes, message ?? "The cluster has no nodes.", { paging })];
 }
 
 /** @param {{reasons: string[], taint?: string, lacking?: {resource: string, requested: number, free: number}[]}} node */

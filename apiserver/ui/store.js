@@ -2,7 +2,10 @@
 
 import * as api from "./api.js";
 import { charts } from "./charts.js";
-import { bytes, card, clock, counted, duration, h, mark, number, problem, show, table, tile } from "./dom.js";
+import { bytes, card, clock, counted, duration, h, mark, number, problem, tile } from "./dom.js";
+import { mayRead } from "./permissions.js";
+import { show } from "./show.js";
+import { table } from "./table.js";
 
 const CAUSES = {
   start: "The server started",
@@ -18,14 +21,14 @@ export async function store(body, _, signal) {
   const [live, space] = [h("div", { class: "stack" }), h("div", { class: "columns" })];
   body.append(h("h1", {}, "Store and Raft"), live, charts(signal, ["writes", "size", "objects"]), space);
   let first;
-  api.get("/kontiki/v1/trends").then(({ server }) => ([first] = server), () => {});
+  if (mayRead("trends")) api.get("/kontiki/v1/trends").then(({ server }) => ([first] = server), () => {});
   const names = new Map();
   // Without the permission for the status, followers are shown by their ids.
-  api.get("/kontiki/v1/status").then(({ members }) => members.forEach(({ id, name }) => names.set(id, name)), () => {});
+  if (mayRead("status")) api.get("/kontiki/v1/status").then(({ members }) => members.forEach(({ id, name }) => names.set(id, name)), () => {});
   const receive = (report) => show(live, page(report, first, names));
   api.repeat(signal, 0.5, () => api.stream("/kontiki/v1/store", signal, receive), (error) => show(live, problem(error)));
   const step = async () => show(space, usage(await api.get("/kontiki/v1/usage")));
-  await api.repeat(signal, 60, step, (error) => show(space, problem(error)));
+  if (mayRead("usage")) await api.repeat(signal, 60, step, (error) => show(space, problem(error)));
 }
 
 function page(report, first, names) {

@@ -3,6 +3,7 @@
 import * as api from "./api.js";
 import { h, quiet, styledText } from "./dom.js";
 import { objectLink } from "./lists.js";
+import { defaultContainer } from "./log.js";
 import { Screen, SCROLLBACK_MAX } from "./screen.js";
 
 /** The height of `.terminal pre` in the style sheet, in lines. */
@@ -18,10 +19,12 @@ const CURSOR_KEYS = { ArrowUp: "A", ArrowDown: "B", ArrowRight: "C", ArrowLeft: 
 /** @type {View} */
 export async function terminal(body, { namespace = "default", pod = "", container }, signal) {
   const path = api.pathOf("v1", "pods", namespace, pod);
-  const { status } = await api.get(path);
+  const object = await api.get(path);
+  const { status } = object;
+  const wanted = container ?? defaultContainer(object) ?? object.spec.containers[0].name;
   const running = [status.containerStatuses, status.initContainerStatuses, status.ephemeralContainerStatuses].flat().filter((one) => one?.state.running);
   const obstacle = !running.length ? "No container is running." : !api.current().edit && "Switch on Edit first.";
-  const containers = h("select", {}, running.map(({ name }) => h("option", { selected: name === container }, name)));
+  const containers = h("select", {}, running.map(({ name }) => h("option", { selected: name === wanted }, name)));
   const button = h("button", { id: "connect", disabled: !!obstacle }, "Open a shell");
   const [note, box] = [h("p", { role: "status" }, obstacle), h("div", { class: "terminal console" })];
   button.onclick = async () => {

@@ -2,9 +2,11 @@
 
 import * as api from "./api.js";
 import { plot, scaleTop } from "./charts.js";
-import { card, clock, counted, groups, h, link, number, query, quiet, svg, table } from "./dom.js";
-import { namespacePicker, paged, qualified, timeOf } from "./lists.js";
+import { card, clock, counted, groups, h, link, number, query, quiet, svg } from "./dom.js";
+import { live, namespacePicker, qualified, timeOf } from "./lists.js";
 import { automaticSwitch, cause, change, object, writer } from "./object.js";
+import { may } from "./permissions.js";
+import { paged, table } from "./table.js";
 
 const CHANGES_MAX = 2000;
 const WARNINGS_MAX = 5;
@@ -12,32 +14,39 @@ const WRITERS_MAX = 50;
 const BARS = 120;
 
 /** @type {View} */
-export async function timeline(body, parameters) {
+export async function timeline(body, parameters, signal) {
   const { resource, name, namespace, from, to, all, by } = parameters;
-  if (resource && name) return object(body, { resource, namespace, name }, parameters);
+  if (resource && name) return object(body, { resource, namespace, name }, parameters, signal);
   const kept = { namespace, from, to, all, by };
   body.append(h("div", { class: "controls" }, h("h1", {}, "Timeline"), namespacePicker("timeline", kept),
-    moment("From", "from", kept), moment("Until", "to", kept), automaticSwitch(kept)));
+    moment("From", "from", kept), moment("Until", "to", kept), automaticSwitch(kept)), live(signal, 10, () => changeList(parameters, kept)));
+}
+
+/** @type {(parameters: ViewParameters, kept: ViewParameters) => Promise<Child>} */
+async function changeList(parameters, kept) {
+  const { namespace, from, to, all, by } = kept;
   const [report, events] = await Promise.all([
     api.get("/kontiki/v1/changes", { namespace, from, to, limit: CHANGES_MAX, automatic: !!all, strict: true }),
-    api.get(api.pathOf("v1", "events", namespace), { fieldSelector: "type=Warning" }).then(({ items }) => items, () => []),
+    may("list", "events", { namespace }) ? api.get(api.pathOf("v1", "events", namespace), { fieldSelector: "type=Warning" }) : { items: [] },
   ]);
   const changes = report.changes.filter((row) => !by || writer(row) === by);
   // Later pages end at the same revision, so that new changes do not shift them.
-  const [runs, pager] = paged("timeline", { ...parameters, to: to ?? `rev:${report.revision}` }, successive(changes));
+  const paging = { view: "timeline", parameters: { ...parameters, to: to ?? `rev:${report.revision}` } };
+  const runs = successive(changes);
+  const shown = paged(paging, runs)[0].flat();
   const target = (run) => {
     const { resource, namespace, name, revision } = run[0];
     return link("timeline", { resource, namespace, name, all, from: `rev:${run.at(-1).revision - 1}`, to: `rev:${revision}` }, `${resource} ${qualified(run[0])}`);
   };
-  body.append(h("section", {},
+  return [h("section", {},
     h("p", { class: "controls" }, writerPicker(report.changes, kept), quiet(`The history reaches back to ${clock(report.since.time)}.`),
       report.continue && link("timeline", { ...kept, to: report.continue }, "Older changes"), to && link("timeline", { ...kept, to: "" }, "Newest changes")),
-    changes.length > 0 && histogram(changes, runs.flat()),
+    changes.length > 0 && histogram(changes, shown),
     table([
       ["Time", ([row]) => clock(row.time)], ["Change", (run) => [change(run[0]), run.length > 1 && quiet(` ${run.length} times`)]],
       ["Object", target, "long"], ["Writer", ([row]) => cause(row), "long"],
-    ], runs, "Nothing was changed in this range."), pager));
-  if (runs.length) body.append(...warnings(events, runs.flat(), kept));
+    ], runs, "Nothing was changed in this range.", { paging })),
+  shown.length > 0 && warnings(events.items, shown, kept)];
 }
 
 /**
@@ -80,9 +89,9 @@ function moment(label, id, kept) {
 function writerPicker(changes, kept) {
   const counts = new Map(groups(changes, writer).map(([name, own]) => [name, own.length]));
   const names = new Set([...counts.keys()].slice(0, WRITERS_MAX).concat(kept.by ?? []));
-  const select = h("select", {}, h("option", { value: "" }, `all: ${counted(changes.length, "change")}`),
+  const onchange = ({ target }) => (location.hash = `timeline?${query({ ...kept, by: target.value })}`);
+  const select = h("select", { onchange }, h("option", { value: "" }, `all: ${counted(changes.length, "change")}`),
     [...names].map((name) => h("option", { value: name, selected: name === kept.by }, `${name}: ${counts.get(name) ?? 0}`)));
-  select.onchange = () => (location.hash = `timeline?${query({ ...kept, by: select.value })}`);
   return h("label", {}, "Writer ", select);
 }
 
@@ -116,10 +125,10 @@ function warnings(events, shown, { namespace, to }) {
   const [start, end] = [Date.parse(shown.at(-1)?.time) - 1000, to ? Date.parse(shown[0].time) : Infinity];
   const found = events.filter((event) => Date.parse(timeOf(event)) >= start && Date.parse(timeOf(event)) <= end);
   found.sort((one, other) => timeOf(other).localeCompare(timeOf(one)));
-  return found.length === 0 ? [] : [card("Warnings in this range", table([
+  return found.length > 0 && card("Warnings in this range", table([
     ["Time", (event) => clock(timeOf(event))],
     ["Object", ({ involvedObject }) => `${involvedObject.kind} ${involvedObject.name}`, "long"],
     ["Message", (event) => event.message, "long"],
   ], found.slice(0, WARNINGS_MAX)),
-  found.length > WARNINGS_MAX && link("objects", { resource: "events", namespace }, `${counted(found.length, "warning")}; show all events`))];
+  found.length > WARNINGS_MAX && link("objects", { resource: "events", namespace }, `${counted(found.length, "warning")}; show all events`));
 }

@@ -9,12 +9,10 @@ type Tone = "good" | "warn" | "bad" | "quiet";
 type ViewParameters = Record<string, string | undefined>;
 /** Fills an element, and keeps it current until the signal ends. */
 type View = (body: HTMLElement, parameters: ViewParameters, signal: AbortSignal) => Promise<void>;
-/** The class "long" wraps, and "number" aligns right. */
-type Column = [title: string, cell: (row: any) => Child, classes?: string];
+/** The class "long" wraps, "number" aligns right, and "buttons" does not sort. The rows are sorted by `value`, or else by the cell. */
+type Column = [title: string, cell: (row: any) => Child, classes?: string, value?: (row: any) => Child];
 /** `resource` has the form "deployments.apps". */
 type ObjectName = { resource: string; namespace?: string; name: string };
 type Resource = { resource: string; plural: string; groupVersion: string; kind: string; namespaced: boolean; isEditable: boolean };
-/** The namespaces that a view reads, where "" stands for all, and the `others` that the user could choose. */
-type Scope = { namespaces: string[]; isRestricted: boolean; others: string[] };
 /** `code` is the status of the response, if there was one. */
 type RequestError = Error & { code?: number };

@@ -3,6 +3,7 @@
 import * as api from "./api.js";
 import { age, bytes, cores, number, quantity } from "./dom.js";
 import { objectLink, qualified } from "./lists.js";
+import { may } from "./permissions.js";
 
 /** @typedef {Map<string, Json[]>} Usage The measured containers of each pod, by its qualified name. */
 
@@ -20,6 +21,8 @@ export function usageReader() {
   const samples = new Map();
 
   return async (namespace, labelSelector) => {
+    if (!may("list", "pods.metrics.k8s.io", { namespace })) return new Map();
+
     const sample = samples.get(namespace) ?? { usage: new Map(), due: 0 };
     samples.set(namespace, sample);
     if (performance.now() < sample.due) return sample.usage;
@@ -65,4 +68,12 @@ export function podColumns(usage, podsOf) {
     ["CPU", used("cpu", cores), "number"],
     ["Memory", used("memory", bytes), "number"],
   ];
+}
+
+/** @type {(resources: Json | undefined, resource: string, format: (value: number) => string) => string} */
+export function bounds(resources, resource, format) {
+  return ["request", "limit"].map((bound) => {
+    const amount = resources?.[`${bound}s`]?.[resource];
+    return amount ? `${bound} ${format(quantity(amount))}` : `no ${bound}`;
+  }).join(", ");
 }

@@ -1,10 +1,12 @@
 // The pods of all namespaces or of one below their owners, those with a problem first. One owner opens in `workload.js`.
 
 import * as api from "./api.js";
-import { card, groups, h, link, number, quiet, SEVERITY, stateCell, table } from "./dom.js";
-import { field, live, namespacePicker, objectLink, paged, qualified, scope, scopeNote } from "./lists.js";
+import { card, groups, h, link, number, quiet, SEVERITY, stateCell } from "./dom.js";
+import { field, isPart, live, namespacePicker, objectLink, qualified } from "./lists.js";
+import { may } from "./permissions.js";
 import { pod, podState } from "./pod.js";
 import { workloadState } from "./rollout.js";
+import { table } from "./table.js";
 import { podColumns, usageReader } from "./usage.js";
 import { workload } from "./workload.js";
 
@@ -27,45 +29,58 @@ export async function workloads(body, given, signal) {
   const parameters = given.pod ? { namespace: "default", ...given } : given;
   const { namespace, filter } = parameters;
   const kept = { namespace, filter };
-  body.append(h("div", { class: "controls" }, h("h1", {}, "Workloads"), namespace && link("workloads", { filter }, "All namespaces"),
+  body.append(h("div", { class: "controls" }, h("h1", {}, "Workloads"),
+    namespace && [link("overview", { namespace }, "Findings"), may("list", "pods") && link("workloads", { filter }, "All namespaces")],
     namespacePicker("workloads", kept), field("workloads", kept, "Name", { id: "filter" })));
   if (given.pod) await pod(body, parameters, signal);
-  const visible = await scope("pods", namespace);
-  if (!visible.namespaces.length) {
-    return body.append(h("section", {}, "No namespace was found in which you may list pods. Enter a namespace, or ask for the role view in one."));
-  }
-  const single = visible.namespaces.length === 1 && visible.namespaces[0];
+  body.append(workloadList(parameters, signal));
+}
+
+/** @type {(parameters: ViewParameters, signal: AbortSignal) => HTMLElement} */
+export function workloadList(parameters, signal) {
+  const { namespace = "", filter } = parameters;
   const readUsage = usageReader();
-  body.append(live(signal, 5, async () => {
-    const lists = (await Promise.all(visible.namespaces.map((one) => listAll(one, !!namespace)))).flat();
+
+  return live(signal, 5, async () => {
+    const lists = await listAll(namespace);
     const objects = [...new Map(lists.flatMap(({ items }) => items).map((item) => [item.metadata.uid, item])).values()];
     // The use of many pods would take a request to every node.
     const isMeasured = !lists.some(({ kind, items, isCut }) => kind === "Pod" && (isCut || items.length > OF_KIND_MAX));
-    const samples = isMeasured ? await Promise.all(visible.namespaces.map((one) => readUsage(one))) : [];
-    const usage = new Map(samples.flatMap((sample) => [...sample]));
-    return card(single ? `Namespace ${single}` : visible.isRestricted ? "Your namespaces" : "All namespaces",
-      scopeNote("workloads", "pods", visible), cutNote(lists, filter), roots(objects, usage, parameters, !single),
+    const usage = isMeasured ? await readUsage(namespace) : new Map();
+    return card(namespace ? `Namespace ${namespace}` : "All namespaces", cutNote(lists, filter), roots(withStates(objects), usage, parameters),
       !isMeasured && h("p", { class: "quiet" }, `With more than ${number(OF_KIND_MAX)} pods, only the page of a workload shows CPU and memory.`));
-  }));
+  });
+}
+
+/**
+ * Owners come before their objects in `KINDS`, so in the reverse order each finds the states of its objects.
+ * @param {Json[]} objects
+ */
+function withStates(objects) {
+  const owned = new Map(groups(objects, ({ metadata }) => metadata.ownerReferences?.find(({ controller }) => controller)?.uid));
+  for (const [kind] of KINDS.toReversed()) {
+    for (const object of objects.filter((one) => one.kind === kind)) {
+      const children = (owned.get(object.metadata.uid) ?? []).filter(({ state }) => state);
+      object.state = kind === "Pod" ? podState(object) : workloadState(kind, object, children);
+    }
+  }
+  return objects;
 }
 
 /**
  * The objects of each kind in a namespace, or in all. A user who may only read pods sees the pods.
  * @param {string} namespace
- * @param {boolean} isWhole
  */
-async function listAll(namespace, isWhole) {
+async function listAll(namespace) {
   /** @type {(kind: [string, string], fieldSelector?: string) => Promise<{kind: string, isCut: boolean, items: Json[]}>} */
   const list = async ([kind, version], fieldSelector) => {
     const plural = `${kind.toLowerCase()}s`;
-    const path = api.pathOf(version, plural, namespace);
-    const { items, metadata, isCut } = await (isWhole ? api.get(path) : api.page(path, { limit: OF_KIND_MAX, fieldSelector })).catch((error) => {
-      if (error.code === 403 && kind !== "Pod") return /** @type {Json} */ ({ items: [] });
-      throw error;
-    });
     const resource = [plural, ...version.split("/").slice(0, -1)].join(".");
-    const stated = items.map((item) => ({ ...item, kind, resource, state: kind === "Pod" ? podState(item) : workloadState(kind, item) }));
-    return { kind, isCut: isCut || !!metadata?.continue, items: stated };
+    if (kind !== "Pod" && !may("list", resource, { namespace })) return { kind, isCut: false, items: [] };
+
+    const path = api.pathOf(version, plural, namespace);
+    const found = await (namespace ? api.get(path) : api.page(path, { limit: OF_KIND_MAX, fieldSelector }));
+    return { kind, isCut: isPart(found), items: found.items.map((item) => ({ ...item, kind, resource })) };
   };
   const lists = await Promise.all(KINDS.map((kind) => list(kind)));
   // The pods that users look for must not depend on the place of their namespace in the alphabet.
@@ -82,8 +97,8 @@ function cutNote(lists, filter) {
     filter && [", or ", link("search", { text: filter }, "search the whole cluster")], ".");
 }
 
-/** @type {(all: Json[], usage: import("./usage.js").Usage, parameters: ViewParameters, hasNamespaces: boolean) => Child} */
-function roots(all, usage, parameters, hasNamespaces) {
+/** @type {(all: Json[], usage: import("./usage.js").Usage, parameters: ViewParameters) => Child} */
+function roots(all, usage, parameters) {
   const objects = all.filter(({ metadata }) => metadata.name.includes(parameters.filter ?? ""));
   const known = new Set(objects.map((object) => object.metadata.uid));
   /** @param {Json} object */
@@ -120,12 +135,12 @@ function roots(all, usage, parameters, hasNamespaces) {
   const state = ({ state, metadata, hidden }) => stateCell(state,
     hidden > 0 && [" ", link("workloads", { namespace: metadata.namespace, owner: metadata.uid }, `show all ${number(hidden + CHILDREN_MAX)}`)]);
 
-  const [shown, pager] = paged("workloads", parameters, below(parameters.owner), "page", ROOTS_MAX);
-  return [table([
-    ["Name", (row) => name(row, hasNamespaces && row.depth === 1), "long name"],
+  const paging = { view: "workloads", parameters, size: ROOTS_MAX };
+  return table([
+    ["Name", (row) => name(row, !parameters.namespace && row.depth === 1), "long name", ({ metadata }) => qualified(metadata)],
     ["State", state, "long plain"],
     ...podColumns(usage, (row) => podsOf(row, 1)),
-  ], shown.flatMap((object) => rows(object, 1)), "No workloads were found."), pager];
+  ], below(parameters.owner), "No workloads were found.", { paging, expand: (object) => rows(object, 1) });
 }
 
 /** @type {(row: Json, hasNamespace: boolean) => Child} */

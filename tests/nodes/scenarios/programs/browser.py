@@ -59,6 +59,7 @@ def switch_edit(page):
 class Browser:
     def __init__(self, port):
         self.url = f"http://127.0.0.1:{port}/session"
+        self.entries = []
         options = {"acceptInsecureCerts": True, "goog:chromeOptions": {"args": FLAGS}}
         options["goog:loggingPrefs"] = {"browser": "ALL"}
         self.url += "/" + self.call("", {"capabilities": {"alwaysMatch": options}})["sessionId"]
@@ -120,9 +121,31 @@ class Browser:
     def photograph(self, path):
         pathlib.Path(path).write_bytes(base64.b64decode(self.call("/screenshot")))
 
+    def clipboard(self):
+        parameters = {"permissions": ["clipboardReadWrite", "clipboardSanitizedWrite"]}
+        self.call("/goog/cdp/execute", {"cmd": "Browser.grantPermissions", "params": parameters})
+        return self.run("return navigator.clipboard.readText()")
+
+    @contextlib.contextmanager
+    def new_tab(self):
+        """The tab has no opener, as after a click with the middle button."""
+        first = self.call("/window")
+        self.call("/window", {"handle": self.call("/window/new", {"type": "tab"})["handle"]})
+        yield
+        self.call("/window", method="DELETE")
+        self.call("/window", {"handle": first})
+
+    def log(self):
+        self.entries += self.call("/se/log", {"type": "browser"})
+        return self.entries
+
     def errors(self):
         """The errors of scripts and the violations of the content security policy."""
-        return [entry for entry in self.call("/se/log", {"type": "browser"}) if entry["source"] != "network"]
+        return [entry for entry in self.log() if entry["source"] != "network"]
+
+    def refusals(self):
+        """The requests that the server has forbidden."""
+        return [entry["message"] for entry in self.log() if "status of 403" in entry["message"]]
 
 
 @contextlib.contextmanager
@@ -134,7 +157,7 @@ def started():
             try:
                 yield browser
             except AssertionError:
-                for entry in browser.call("/se/log", {"type": "browser"})[-10:]:
+                for entry in browser.log()[-10:]:
                     print("browser:", entry["message"], flush=True)
                 raise
             finally:

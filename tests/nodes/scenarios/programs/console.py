@@ -4,6 +4,7 @@ import contextlib
 import functools
 import json
 import os
+import random
 import subprocess
 import sys
 import tempfile
@@ -12,6 +13,7 @@ import browser
 import cluster
 import daily
 import issuer
+import repairs
 from browser import go, run, view
 
 KONTIKI, PODS = os.environ["KONTIKI"], int(sys.argv[1])
@@ -29,6 +31,25 @@ SCREENS = {
     "\x1b]0;title\x07a\x1b]52;c;eA==\x1b\\b\x1b[38;5;9mc\x1b[>4;2m": "abc||",
     "\x1b[99999999999@\x1b[99999999999L\x1b[999;999Hx": "||   x",
 }
+AMOUNTS = {"1,024": 1024, "2.5 MiB": 5 << 19, "3 min ago": 180, "3h5m": 11100, "0.25 cores": 0.25, "10.0.0.1": None}
+SORTED = "return [document.querySelector('[aria-sort]')?.ariaSort, document.querySelector('td')?.innerText]"
+# The next step of a finding, and the parts of it that get a copy button.
+ADVICE = {
+    "kubectl get a,b && kubectl get c": ["kubectl get a,b && kubectl get c"],
+    "see: kontiki status; on its host: sudo kontiki check, or wait": ["kontiki status", "sudo kontiki check"],
+    r"kubectl get 'a; b: helm c'\''d'": [r"kubectl get 'a; b: helm c'\''d'"],
+    "read the output of `kontiki dev`": [],
+}
+COMMANDS = """return import('./command.js')
+    .then(({advice}) => [...advice(arguments[0]).querySelectorAll('.command')].map((one) => one.textContent))"""
+# Returns the random trees that an update of the tree before them does not produce.
+WRONG_UPDATES = """return Promise.all([import('./dom.js'), import('./show.js')]).then(([{h}, {show}]) => {
+    const built = (tree) => (tree.map ? h(tree[0], tree[1], tree[2].map(built)) : tree);
+    const box = h('div');
+    return arguments[0].filter((trees) => {
+        show(box, trees.map(built));
+        return !box.isEqualNode(h('div', {}, trees.map(built)));
+    }) })"""
 DRAW = """return import('./screen.js').then(({Screen}) => {
     const screen = new Screen(4, 3, () => {});
     for (const character of arguments[0]) screen.write(character);
@@ -84,6 +105,33 @@ def fill():
     browser.until(lambda: remaining() == PODS, explain=remaining)
 
 
+def sorting(page):
+    """The order covers the objects of all pages."""
+    go(page, "objects?resource=nodes")
+    page.sees("node-00")
+    for direction, first in (("ascending", "node-00"), ("descending", "node-49")):
+        page.click("xpath", "//th/button[.='Name']")
+        repairs.becomes(lambda: page.run(SORTED), [direction, first])
+    amounts = page.run("return import('./table.js').then(({amountOf}) => arguments[0].map(amountOf))", list(AMOUNTS))
+    assert amounts == list(AMOUNTS.values()), amounts
+    go(page, "objects")
+
+
+def parts(page):
+    assert {text: page.run(DRAW, text) for text in SCREENS} == SCREENS
+    assert {text: page.run(COMMANDS, text) for text in ADVICE} == ADVICE
+    dice = random.Random(1)
+
+    def trees(depth):
+        def element():
+            attributes = {name: dice.choice([None, "a", "b", "c"]) for name in ("data-key", "class")}
+            return [dice.choice("pb"), attributes, trees(depth - 1)]
+
+        return [dice.choice("xy") if dice.random() < 0.3 else element() for _ in range(dice.randrange(2 * depth + 1))]
+
+    assert page.run(WRONG_UPDATES, [trees(2) for _ in range(300)]) == []
+
+
 def lists(page):
     go(page, "workloads?namespace=shop")
     view(page, "many-workloads", f"0 of {PODS // NODES} ready", "Page 1 of 4")
@@ -95,6 +143,7 @@ def lists(page):
     view(page, "many-pods", "shop/waiting", f"{PODS - 24:,} more")
     page.click("link text", "Next page")
     page.sees(f"{PODS - 49:,} more")
+    sorting(page)
     page.click("xpath", "//option[.='widgets.example.com']")
     view(page, "custom", "default/web-widget", "shop/web-widget", MARKUP)
     page.click("link text", "shop/web-widget")
@@ -132,7 +181,8 @@ def sign_in(page, link, provider):
         page.click("css selector", "#oidc")
         page.sees(text)
     page.click("partial link text", "shop/waiting")
-    page.sees("Reason for each node", 'User "oidc:confidential" cannot list resource "nodes"')
+    page.sees("Unschedulable", "untolerated taint", "Containers")
+    page.sees_no("Reason for each node")
 
 
 with tempfile.TemporaryDirectory() as folder, browser.started() as page:
@@ -145,7 +195,7 @@ with tempfile.TemporaryDirectory() as folder, browser.started() as page:
         fill()
         # The page keeps the list of resources for a while.
         page.open(link.split("#")[0])
-        assert {text: page.run(DRAW, text) for text in SCREENS} == SCREENS
+        parts(page)
         lists(page)
         daily.work(page, PODS)
         sign_in(page, link, provider)

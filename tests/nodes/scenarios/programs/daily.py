@@ -41,6 +41,10 @@ ROLLOUTS = [
     ("StatefulSet", {"updateStrategy": {"type": "OnDelete"}}, {}, "warn"),
     ("DaemonSet", {}, DAEMONS | {"updatedNumberScheduled": 1}, "warn"),
     ("DaemonSet", {}, DAEMONS | {"updatedNumberScheduled": 2}, "good"),
+    ("Job", {}, {"active": 1, "ready": 1}, "good"),
+    ("Job", {}, {"active": 1, "ready": 0}, "warn"),
+    ("Job", {}, {"active": 1, "ready": 1, "failed": 2}, "bad"),
+    ("Job", {}, {"conditions": [{"type": "FailureTarget", "status": "True"}]}, "bad"),
 ]
 ODD_STRINGS = [
     *["on", "Off", "y", "N", "~", "null", "1e3", "1E3", ".5", "0x1F", "0o7", "010", "1_000", "12:30", ".inf", ".NaN"],
@@ -185,6 +189,18 @@ def edit_secret(page):
     assert after["metadata"]["annotations"] == before["metadata"]["annotations"]
     assert "third" not in page.run(TEXT)
 
+    # The masks of both writers are equal. Only the value that both have changed gets a warning.
+    kubectl("patch", "secret/key", "-p", "stringData: {word: theirs, empty: theirs}")
+    review(page, "type: Opaque", "type: Opaque\nstringData: {word: ours}")
+    page.click("css selector", "#merge")
+    page.sees("Review it again")
+    warning = "You and another writer have both changed data.word. The text keeps your value."
+    assert page.run(repairs.TEXTS, ".warnings li") == [warning]
+    page.click("css selector", "#review")
+    page.sees("The dry run has passed", warning)
+    save(page)
+    assert stored("secret/key")["data"] == after["data"] | {"word": "b3Vycw==", "empty": "dGhlaXJz"}
+
 
 def helm(page):
     chart = pathlib.Path("chart")
@@ -223,7 +239,7 @@ def warnings(page):
     kubectl("create", "job", "once", "--image=web")
     kubectl("delete", "job", "once")
     go(page, "timeline?namespace=team&resource=jobs.batch&name=once")
-    page.click("css selector", "#preview")
+    repairs.press(page, "Undelete")
     view(page, "undelete-warning", "would come back", *announced("undelete?resource=jobs.batch&name=once"))
     assert kubectl("get", "jobs", "-oname") == ""
     owner = {"apiVersion": "v1", "kind": "Secret", "name": "key", "uid": stored("secret/key")["metadata"]["uid"]}
@@ -231,8 +247,8 @@ def warnings(page):
     create("v1", "ConfigMap", "owned", metadata={"ownerReferences": [owner]}, data={"mode": "first"})
     revision = stored("configmap/owned")["metadata"]["resourceVersion"]
     kubectl("patch", "configmap/owned", "--type=merge", "-p", "data: {mode: second}")
-    go(page, f"timeline?namespace=team&resource=configmaps&name=owned&revert={revision}")
-    page.sees("Revert to revision", *announced(f"revert?resource=configmaps&name=owned&to=rev:{revision}"))
+    go(page, "timeline?namespace=team&resource=configmaps&name=owned")
+    repairs.press(page, "Revert", *announced(f"revert?resource=configmaps&name=owned&to=rev:{revision}"))
     assert stored("configmap/owned")["data"] == {"mode": "second"}
 
 
@@ -251,7 +267,7 @@ def earlier_change(page):
     create("v1", "ConfigMap", "mode", data={"mode": "fast"})
     metadata = stored("configmap/mode")["metadata"]
     change |= {"before": int(metadata["resourceVersion"]), "time": metadata["creationTimestamp"]}
-    change |= {"user": "ci", "client": "helm"}
+    change |= {"user": "ci", "client": "helm", "undo": "kontiki revert configmaps/mode -n team"}
     kubectl("patch", "configmap/mode", "--type=merge", "-p", "data: {mode: slow}")
 
     finding = {"name": "WorkloadNotReady", "severity": "info", "subject": "deployment/team/a", "changes": [change]}
@@ -331,6 +347,25 @@ def status(page):
     page.sees("This pod does not exist")
 
 
+def staleness(page):
+    """A selection stays while its view changes, and a view that has opened during an outage recovers."""
+    create("v1", "ConfigMap", "live", data={"mode": "first"})
+    go(page, "objects?resource=configmaps&namespace=team&name=live")
+    page.sees("mode: first")
+    page.run("getSelection().selectAllChildren(document.querySelector('h1'))")
+    kubectl("patch", "configmap/live", "-p", "data: {mode: second}")
+    page.run("return import('./api.js').then(({refresh}) => refresh())")
+    page.sees("mode: second")
+    assert page.run("return String(getSelection())") == "ConfigMap team/live"
+
+    page.run("window.realFetch ??= fetch; window.fetch = () => Promise.reject(new TypeError())")
+    go(page, "search?text=live")
+    page.sees("The server does not answer. What the page shows may be out of date")
+    page.run("window.fetch = realFetch")
+    page.sees("team/live")
+    page.sees_no("does not answer")
+
+
 def as_tenant(page):
     kubectl("create", "serviceaccount", "tenant")
     kubectl("create", "deployment", "own", "--image=web")
@@ -339,21 +374,16 @@ def as_tenant(page):
     run("kubectl", "--kubeconfig=tenant", "config", "set-credentials", "tenant", f"--token={token}")
     run("kubectl", "--kubeconfig=tenant", "config", "set-context", "--current", "--user=tenant")
     page.open(run(os.environ["KONTIKI"], "-q", "ui", "--kubeconfig=tenant"))
-    page.sees("system:serviceaccount:team:tenant", "The health of the cluster is unknown")
-    page.click("link text", "Workloads")
-    page.sees("No namespace was found in which you may list pods")
+    page.sees("system:serviceaccount:team:tenant", "No namespace was found in which you may list pods")
     kubectl("create", "rolebinding", "tenant", "--clusterrole=view", "--serviceaccount=team:tenant")
-    page.click("link text", "Helm")
+    page.sees("Namespace team", "Deployment own")
+    go(page, "helm")
     view(page, "tenant-helm", "team/c", "You may not list Secrets")
     page.click("link text", "Workloads")
     view(page, "tenant", "Namespace team", "Deployment own")
     assert "shop" not in page.run("return document.querySelector('main').textContent")
-    switch_edit(page)
-    open_editor(page, "configmaps", "owned")
-    review(page, "mode: second", "mode: third")
-    page.sees('cannot update resource "configmaps"')
-    assert "mode: third" in page.run(TEXT)
-    page.click("css selector", "#discard")
+    go(page, "workloads?namespace=kube-system")
+    page.sees('cannot list resource "pods"')
 
 
 def work(page, pods):
@@ -368,4 +398,5 @@ def work(page, pods):
     deletion(page)
     workload_pages(page)
     status(page)
+    staleness(page)
     as_tenant(page)

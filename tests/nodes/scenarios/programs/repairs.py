@@ -11,7 +11,6 @@ from browser import go, run, view
 
 MARKUP = "<img src=x onerror=alert(1)>"
 WEB = "workloads?resource=deployments.apps&namespace=shop&name=web"
-BUTTONS = {"Restart": "patch", "Scale": "patch", "Delete": "delete", "Revert": "update"}
 TEXTS = "return [...document.querySelectorAll(arguments[0])].map((one) => one.textContent)"
 # The cells of the row that begins with a text, by the titles of their columns.
 ROW = """const row = [...document.querySelectorAll('tr')].find((one) => one.innerText.startsWith(arguments[0]));
@@ -47,8 +46,8 @@ def is_disabled(page, selector):
 
 def without_edit(page):
     go(page, WEB)
-    page.sees("Switch on Edit to use the buttons", *BUTTONS)
-    assert is_disabled(page, "main button")
+    page.sees("Switch on Edit to use the buttons", "Restart", "Scale", "Delete", "Revert")
+    assert is_disabled(page, "[id^=restart-], [id^=scale-], [id^=delete-]")
 
     go(page, "workloads?namespace=shop")
     page.sees("Namespace shop")
@@ -70,7 +69,7 @@ def log(page):
 
     # The search reaches further back than the lines that are shown, and a match can span colors.
     page.type("#log-search", "d needle")
-    page.sees("Matches: 1 of 603 lines")
+    page.sees("Matches in the last 603 lines: 1. Older lines are not searched")
     assert page.run(TEXTS, "#log div") == ["old needle"]
     assert page.run(TEXTS, "#log mark") == ["d", " needle"]
 
@@ -85,6 +84,12 @@ def log(page):
         page.click("css selector", "#download")
         file = pathlib.Path(folder, "writer-main.log")
         becomes(lambda: file.exists() and file.read_text().strip(), stamped)
+
+    # These lines exceed what the page reads, and the API would cut off the newest.
+    long_lines = "{ for n in $(seq 200); do printf '%8000s\\n' $n; done; echo the newest line; } >/proc/1/fd/1"
+    run("kubectl", "exec", "writer", "-c", "main", "--", "sh", "-c", long_lines)
+    go(page, "workloads?namespace=shop&pod=writer")
+    page.sees("the newest line", "These are the last 125 lines")
 
 
 def break_rollout():
@@ -206,17 +211,3 @@ def work(page):
     replaced_pod(page)
     restore_points(page)
     quoting(page)
-
-
-def refused(page):
-    """As a user who may only read, with Edit."""
-    before = field("deployment/web", ".metadata.generation"), pods()
-    go(page, WEB)
-    for verb, permission in BUTTONS.items():
-        press(page, verb, f'User "system:serviceaccount:shop:default" cannot {permission} resource')
-        assert is_disabled(page, "#confirm"), verb
-        page.click("css selector", "#cancel")
-
-    assert (field("deployment/web", ".metadata.generation"), pods()) == before
-    go(page, "claims?namespace=shop&name=data")
-    page.sees('cannot get resource "persistentvolumes"')

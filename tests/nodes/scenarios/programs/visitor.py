@@ -7,6 +7,7 @@ import sys
 
 import browser
 import repairs
+import team
 from browser import go, run, switch_edit, view
 
 KONTIKI, MARKUP = os.environ["KONTIKI"], sys.argv[1]
@@ -24,7 +25,7 @@ ESCAPE = "\ue00c"
 def same_findings(page):
     """The page has the findings of the command, in its order. The command adds its flags to the next steps."""
     shown = """return [...document.querySelectorAll('.findings li')]
-        .map((item) => ['.mark', 'strong', 'code'].map((part) => item.querySelector(part).textContent))"""
+        .map((item) => ['.mark', 'strong', '.advice'].map((part) => item.querySelector(part).textContent))"""
 
     def both():
         findings = json.loads(run(KONTIKI, "status", "-ojson"))["findings"]
@@ -73,7 +74,11 @@ def daily(page):
     assert content == width > 1000, (content, width)
     page.click("link text", "Network")
     view(page, "network", "shop.example/ → web:80 1 of 1 ready", "no such Service", "no such port", "matches app=idle")
-    page.click("link text", "Claims")
+    go(page, "network?namespace=kube-system")
+    page.sees("kube-system/kube-dns", "built into each node")
+    go(page, "network?namespace=kontiki-ingress")
+    page.sees("kontiki-ingress/ingress", "built into each node")
+    go(page, "claims?namespace=shop")
     view(page, "claims", "shop/data", "2.0 MiB of 10 MiB", "writer", "Last backup", "server-")
     page.click("link text", "Nodes")
     view(page, "nodes", "server-2", " cores of ", "iB of ")
@@ -87,12 +92,11 @@ def daily(page):
 def revert(page):
     go(page, "timeline?namespace=shop&resource=deployments.apps&name=web")
     page.sees("Not shown:", "automatic writes")
-    page.click("link text", "Revert to before")
-    view(page, "revert", "Revert to revision", "metadata.annotations.note", MARKUP)
+    repairs.press(page, "Revert")
+    view(page, "revert", "also takes back later changes", "metadata.annotations.note", MARKUP)
     note = ["kubectl", "get", "deployment/web", "-o", "jsonpath={.metadata.annotations.note}"]
     assert run(*note) == MARKUP
-    page.click("css selector", "#revert")
-    page.sees("The object was reverted")
+    repairs.confirm(page, "deployments.apps shop/web was reverted")
     assert run(*note) == ""
 
 
@@ -119,37 +123,16 @@ def undelete(page):
     go(page, "timeline?namespace=shop")
     page.click("link text", "configmaps shop/settings")
     page.sees("This object is deleted", "data.mode")
-    page.click("css selector", "#preview")
-    page.sees("1 object would come back", "Switch on Edit first")
+    repairs.press(page, "Undelete", "1 object would come back", "Switch on Edit first")
+    assert repairs.is_disabled(page, "#confirm")
+    page.click("css selector", "#cancel")
     assert page.run(FETCH, "DELETE", "/api/v1/namespaces/shop/pods/huge") == 403
-    page.click("css selector", "#edit")
-    is_new = "return !!document.querySelector('#preview') && !document.querySelector('#undelete')"
-    browser.until(lambda: page.run(is_new), explain=lambda: "the view is not shown again with Edit")
-    page.click("css selector", "#preview")
-    page.sees("1 object would come back")
-    page.click("css selector", "#undelete")
-    page.sees("1 object came back")
-    assert run("kubectl", "get", "configmap", "settings", "-o", "jsonpath={.data.mode}") == MARKUP
-    page.click("link text", "Show the object")
-    view(page, "object", "Last writer of each field", MARKUP)
-
-
-def as_viewer(page):
-    run("kubectl", "create", "rolebinding", "viewer", "--clusterrole=view", "--serviceaccount=shop:default")
-    run("cp", "kubeconfig", "viewer")
-    token = run("kubectl", "create", "token", "default")
-    run("kubectl", "--kubeconfig=viewer", "config", "set-credentials", "viewer", f"--token={token}")
-    run("kubectl", "--kubeconfig=viewer", "config", "set-context", "--current", "--user=viewer")
-    page.open(run(KONTIKI, "ui", "--kubeconfig=viewer"))
-    page.sees("system:serviceaccount:shop:default", "cannot get path")
-    go(page, "workloads?namespace=shop")
-    page.sees("Deployment web")
     switch_edit(page)
-    repairs.refused(page)
-    go(page, "workloads?namespace=kube-system")
-    page.sees('cannot list resource "pods"')
-    page.click("css selector", "#sign-out")
-    page.sees("Sign in")
+    repairs.press(page, "Undelete", "1 object would come back")
+    repairs.confirm(page, "1 object came back")
+    assert run("kubectl", "get", "configmap", "settings", "-o", "jsonpath={.data.mode}") == MARKUP
+    page.sees_no("This object is deleted")
+    view(page, "object", "Last writer of each field", MARKUP)
 
 
 def without_quorum(page):
@@ -170,6 +153,7 @@ def without_quorum(page):
     page.sees("shop/crashing")
 
 
+team.prepare()
 with browser.started() as page:
     link = run(KONTIKI, "ui")
     page.open(link)
@@ -190,6 +174,6 @@ with browser.started() as page:
     page.sees("Sign in")
     page.open(link)
     page.sees("This link was used before")
-    as_viewer(page)
+    team.work(page)
     without_quorum(page)
     assert page.errors() == []
