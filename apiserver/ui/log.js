@@ -94,10 +94,11 @@ class LogCard {
     const warnings = tails.flatMap(({ warning }) => warning ?? []);
     if (found.length > PODS_MAX) warnings.push(`The logs of ${counted(found.length - PODS_MAX, "further pod")} are missing.`);
 
-    const hasSameLimits = isForSearch === this.read.isForSearch;
+    const [before] = this.read.sources;
+    const isSameLog = isForSearch === this.read.isForSearch && container === before?.container && sources[0].previous === before.previous;
     this.read = { sources, isForSearch, warnings, lines: merged(tails.map(({ lines }) => lines)) };
     this.download.hidden = sources.length > 1;
-    this.draw(hasSameLimits && isBeingRead(this.output));
+    this.draw(isSameLog && isBeingRead(this.output));
   }
 
   /**
