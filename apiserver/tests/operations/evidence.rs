@@ -85,7 +85,7 @@ async fn report(client: &LoopbackClient, path: &str) -> Value {
 }
 
 async fn wait_for_entries(admin: &LoopbackClient, count: usize) {
-    until(async || report(admin, JOB).await["evidence"].as_array().unwrap().len() >= count).await;
+    until(async || !report(admin, JOB).await["evidence"][count - 1].is_null()).await;
 }
 
 #[tokio::test]
