@@ -73,8 +73,9 @@ impl<'a> AccessCarrier<'a> {
                     let service = Key::new(SERVICES, str_at(service, "namespace"), str_at(service, "name"));
                     let is_same =
                         self.then.has(&service) && self.then.uid(&service) == self.later.uid(&service);
+                    let is_reachable = is_same && self.trusts_as_then(key, hook);
 
-                    !service.name.is_empty() && !(is_same && self.trusts_as_then(key, hook))
+                    !service.name.is_empty() && !is_reachable
                 };
 
                 if !list_at(&later, "webhooks").iter().any(needs_later_objects) {

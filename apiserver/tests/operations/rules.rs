@@ -47,21 +47,25 @@ const FILES: [(&str, &str); 7] = [
 
 /// The rules of a server in whose files one text is replaced.
 fn digests(old: &str, new: &str) -> RuleDigests {
-    let folder = tempfile::tempdir().unwrap();
+    let folder = tempfile::tempdir().expect("a temporary folder");
     let path = |name: &str| folder.path().join(name);
     assert!(FILES.iter().any(|(_, text)| text.contains(old)), "{old}");
 
     for (name, text) in FILES {
         let text = text.replace(old, new);
-        std::fs::write(path(name), text.replace("DIR", folder.path().to_str().unwrap())).unwrap();
+        std::fs::write(
+            path(name),
+            text.replace("DIR", folder.path().to_str().expect("valid files")),
+        )
+        .expect("valid files");
     }
 
     ServerRules::of(&config(folder.path())).digests()
 }
 
 fn config(folder: &Path) -> ApiServerConfig {
-    let authentication = read_authentication(&folder.join("authentication")).unwrap();
-    let authorizers = read_authorizers(&folder.join("authorization")).unwrap();
+    let authentication = read_authentication(&folder.join("authentication")).expect("valid files");
+    let authorizers = read_authorizers(&folder.join("authorization")).expect("valid files");
 
     let reviewer = TokenWebhook {
         kubeconfig: folder.join("reviewer"),
@@ -69,13 +73,16 @@ fn config(folder: &Path) -> ApiServerConfig {
         cache_ttl: std::time::Duration::ZERO,
     };
 
-    let remotes = ExternalAuthenticators::new(&authentication.jwt, Some(&reviewer)).unwrap();
+    let remotes = ExternalAuthenticators::new(&authentication.jwt, Some(&reviewer)).expect("valid files");
     let mut config = ApiServerConfig::new(ServiceAccountSigner::generate());
-    config.anonymous = authentication.anonymous.unwrap();
-    config.remotes = remotes.with_file(read_token_file(&folder.join("tokens")).unwrap());
+    config.anonymous = authentication.anonymous.expect("valid files");
+    config.remotes = remotes.with_file(read_token_file(&folder.join("tokens")).expect("valid files"));
     config.authorizers = authorizers.modes;
-    config.authorization_webhooks = Arc::new(AuthorizationWebhooks::new(authorizers.webhooks).unwrap());
-    config.admission_manifests = read_admission(&folder.join("admission")).unwrap().manifests;
+    config.authorization_webhooks =
+        Arc::new(AuthorizationWebhooks::new(authorizers.webhooks).expect("valid files"));
+    config.admission_manifests = read_admission(&folder.join("admission"))
+        .expect("valid files")
+        .manifests;
     config
 }
 

@@ -308,7 +308,7 @@ impl ClusterPeers {
         }
 
         let known = match &self.config.join {
-            Some(join) => join.members(&self.dir, &self.rules.digests()).await?,
+            Some(join) => join.admitting_members(&self.dir, &self.rules.digests()).await?,
             None => self.introduced.clone().unwrap_or_default(),
         };
 

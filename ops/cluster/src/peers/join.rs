@@ -146,10 +146,20 @@ impl JoinClient {
         crate::succession::settle(dir)
     }
 
-    /// The servers that already belong to the cluster. Fails if the one to join has other `rules`.
+    /// The servers that already belong to the cluster.
+    pub(super) async fn members(&self, dir: &Path) -> Result<Vec<Member>, Failure> {
+        let members = self.fetch_again(dir).await?.members;
+        Ok(members.into_iter().map(Member::from).collect())
+    }
+
+    /// The servers that a newcomer asks for admission. Fails if the one to join has other `rules`.
     ///
     /// They are compared only now that the keys are stored, so that the next attempt does not need another use of the token.
-    pub(super) async fn members(&self, dir: &Path, rules: &RuleDigests) -> Result<Vec<Member>, Failure> {
+    pub(super) async fn admitting_members(
+        &self,
+        dir: &Path,
+        rules: &RuleDigests,
+    ) -> Result<Vec<Member>, Failure> {
         let bundle = self.fetch_again(dir).await?;
 
         if let Some(theirs) = &bundle.rules
