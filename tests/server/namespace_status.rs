@@ -69,7 +69,32 @@ async fn a_viewer_gets_the_status_of_one_namespace() -> Result<()> {
     crash(&mut api, SHOP).await?;
     let said = expect(&jane, "", 3, "PodCrashLooping: pod shop/crashing")?;
     ensure!(!said.contains("secretive"), "{said}");
-    expect(&jane, "-n shop --wait 1s", 3, "the namespace shop is degraded").map(drop)
+    expect(&jane, "-n shop --wait 1s", 3, "the namespace shop is degraded")?;
+    recover(&mut api, &jane).await
+}
+
+/// The crashing pod works again, and the status remembers its failure.
+async fn recover(api: &mut ApiConnection, jane: &Path) -> Result<()> {
+    let path = format!("{SHOP}/pods/crashing/status");
+    let (_, mut pod) = api.send(Method::GET, &path, None).await?;
+
+    let container = json!({
+        "name": "c", "ready": true, "restartCount": 1, "state": {"running": {}},
+        "lastState": {"terminated": {"exitCode": 7}},
+    });
+
+    pod["status"]["containerStatuses"] = json!([container]);
+    pod["status"]["conditions"] = json!([{"type": "Ready", "status": "True"}]);
+    let (code, written) = api.send(Method::PUT, &path, Some(&pod)).await?;
+    ensure!(code.is_success(), "{code} {written}");
+
+    let line = "pods/crashing -n shop: container c failed with exit code 7, and restarted";
+
+    WAIT.until("the status lists the failure", async || {
+        let (code, said) = status(jane, "-n shop")?;
+        Ok(code == 0 && said.contains(line))
+    })
+    .await
 }
 
 /// Gives a namespace a pod that keeps crashing.

@@ -3,7 +3,7 @@
 //! Such a record is replicated, copied to new members, shared among namespaces and expired like every other change. Its writer
 //! puts what a reader selects by into the name, because the index has the names and the records need not be read for them.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
@@ -45,16 +45,12 @@ impl HistoryReader {
     ) -> io::Result<Vec<EvidencePlace>> {
         let parts: Vec<&str> = [EVIDENCE].into_iter().chain(namespace).collect();
         let mut changes = BTreeMap::<Revision, Key>::new();
-        let mut keys = HashMap::<Vec<u8>, Option<Key>>::new();
 
         self.revisions(&parts, after, &mut |object, revision| {
-            if !keys.contains_key(object) {
-                let key = key_in_index(object).filter(|key| selects(&key.name));
-                keys.insert(object.to_vec(), key);
-            }
-
-            if let Some(key) = &keys[object] {
-                changes.insert(revision, key.clone());
+            if let Some((namespace, name)) = place_in_index(object)
+                && selects(name)
+            {
+                changes.insert(revision, Key::new(EVIDENCE, namespace, name));
             }
         })?;
 
@@ -119,9 +115,8 @@ fn group(namespace: &str) -> ChangeGroup {
     (namespace.into(), EVIDENCE.into())
 }
 
-/// The index names an object by the parts of its key, separated by zero bytes.
-fn key_in_index(object: &[u8]) -> Option<Key> {
-    let (resource, rest) = str::from_utf8(object).ok()?.split_once('\0')?;
-    let (namespace, name) = rest.split_once('\0')?;
-    Some(Key::new(resource, namespace, name))
+/// The namespace and the name of an object. The index separates the parts of its key by zero bytes.
+fn place_in_index(object: &[u8]) -> Option<(&str, &str)> {
+    let (_resource, place) = str::from_utf8(object).ok()?.split_once('\0')?;
+    place.split_once('\0')
 }
