@@ -96,6 +96,7 @@ fn page(context: &RequestContext, reader: &HistoryReader) -> ApiResult<Tree> {
         let place = if &**resource == "namespaces" { name } else { own };
 
         if &**resource != EVIDENCE
+            && !api_objects::credentials::is_record(resource)
             && (namespace.is_empty() || **place == *namespace)
             && !(hides && automatic::in_timeline(resource, record.origin.as_deref()))
             && sight.includes(record).map_err(std::io::Error::other)?

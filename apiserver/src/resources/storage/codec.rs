@@ -138,7 +138,9 @@ impl StorageCodec {
 
     /// The keys, if the object is to be encrypted.
     fn keyring_for(&self, key: &Key) -> Option<&Keyring> {
-        let is_chosen = || self.encrypted.load().contains(&*key.resource) && !stored::is_own(key);
+        let is_read_without_keys =
+            || stored::is_own(key) || api_objects::credentials::is_record(&key.resource);
+        let is_chosen = || self.encrypted.load().contains(&*key.resource) && !is_read_without_keys();
 
         self.keyring
             .as_deref()
