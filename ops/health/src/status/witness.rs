@@ -69,6 +69,7 @@ impl WitnessHealthChecks for WitnessChecks {
             links,
             backups: None,
             certificate_expires,
+            rules: None,
         };
 
         serde_json::to_vec(&summary).unwrap_or_default()
