@@ -154,7 +154,7 @@ impl StatusArgs {
         }
 
         // Both commands of a repair need the flags.
-        if !finding["changes"].is_null() {
+        if !finding["changes"].is_null() || fix.starts_with("kubectl ") {
             let commands: Vec<_> = fix
                 .split(" && ")
                 .map(|command| self.with_flags(command))

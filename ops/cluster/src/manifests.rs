@@ -24,7 +24,7 @@ use tokio::time::Instant;
 
 use folder::{ManifestContent, ManifestDirectory};
 use objects::{ManifestApplier, ObjectError};
-pub use plan::ManifestStatus;
+pub use plan::{FILE, ManifestStatus};
 use plan::{LABEL, ManifestRecord, NAMESPACE, ObjectId, ServerFile};
 
 /// The name of the folder in the data directory of a server.

@@ -20,7 +20,7 @@ pub(super) const LABEL: &str = "kontiki.local/manifest";
 pub(super) const CREATED: &str = "kontiki.local/created-by-manifest";
 /// The annotation with the file that has applied an object last. Only that file deletes it. Early releases let
 /// every writer of ConfigMaps in kube-system change the records, so a stored record alone proves nothing.
-pub(super) const FILE: &str = "kontiki.local/manifest-file";
+pub const FILE: &str = "kontiki.local/manifest-file";
 
 /// The kinds that others need, in this order.
 const FIRST: [&str; 6] = [

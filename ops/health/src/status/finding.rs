@@ -86,6 +86,9 @@ pub struct PrecedingChange {
     /// The command that takes the change back.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub undo: Option<String>,
+    /// The file or the application from which a program has made the change, and would make it again.
+    #[serde(rename = "managedBy", skip_serializing_if = "Option::is_none")]
+    pub managed_by: Option<String>,
     /// Replaces the `fix` of the finding for a reader who may see this change.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) repair: Option<String>,

@@ -10,7 +10,7 @@ use super::catalog::FindingName;
 use super::finding::{FindingCause, HealthFinding};
 
 /// What can explain other findings. Each can itself be explained only by those before it.
-const CAUSES: [FindingName; 11] = [
+const CAUSES: [FindingName; 15] = [
     FindingName::NodeRuntimeDown,
     FindingName::NodeNotReady,
     FindingName::NodeSilent,
@@ -21,13 +21,18 @@ const CAUSES: [FindingName; 11] = [
     FindingName::VolumeFull,
     FindingName::WorkloadDown,
     FindingName::RolloutStalled,
+    FindingName::ReplicasMissing,
+    FindingName::CronJobFailing,
+    FindingName::ServiceDown,
+    FindingName::BackendLost,
     FindingName::WorkloadNotReady,
 ];
 
 /// What can be explained, in the order in which users care. Any other finding needs attention also when the cause is gone.
-const SYMPTOMS: [FindingName; 18] = [
+const SYMPTOMS: [FindingName; 21] = [
     FindingName::WorkloadDown,
     FindingName::RolloutStalled,
+    FindingName::ReplicasMissing,
     FindingName::WorkloadNotReady,
     FindingName::VolumeLost,
     FindingName::ImageLost,
@@ -44,6 +49,8 @@ const SYMPTOMS: [FindingName; 18] = [
     FindingName::PodNotStarting,
     FindingName::PodCreationRefused,
     FindingName::ServiceWithoutEndpoints,
+    FindingName::IngressBackendMissing,
+    FindingName::RouteNotServed,
 ];
 
 /// Their next step says what to do if the host does not come back.

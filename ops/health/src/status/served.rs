@@ -3,11 +3,14 @@
 //!
 //! Each check runs as a task of its own. A check that fails or takes too long gives an unknown finding, and hides no other.
 
+mod autoscalers;
 mod availability;
+mod backends;
 mod budget;
 mod certificates;
 mod changes;
 mod claims;
+mod cordons;
 mod definitions;
 mod deleted_data;
 mod dns;
@@ -16,6 +19,7 @@ mod extensions;
 mod gateways;
 mod images;
 mod ingresses;
+mod jobs;
 mod listing;
 mod memory;
 mod namespace;
@@ -28,7 +32,9 @@ pub(super) mod problems;
 mod progress;
 mod pulls;
 mod reach;
+mod releases;
 mod requests;
+mod restarts;
 mod services;
 mod sources;
 mod symptoms;
@@ -92,6 +98,7 @@ const CLUSTER_CHECKS: &[(&str, ObjectCheck)] = &[
     }),
     ("definitions", |sources| definitions::check(sources).boxed()),
     ("dns-settings", |sources| dns::check(sources).boxed()),
+    ("cordons", |sources| cordons::check(sources).boxed()),
 ];
 
 /// These also run for a single [`namespace`], with sources that have only what its reader may list.
@@ -106,6 +113,10 @@ const NAMESPACE_CHECKS: &[(&str, ObjectCheck)] = &[
     ("services", |sources| services::check(sources).boxed()),
     ("ingresses", |sources| ingresses::check(sources).boxed()),
     ("gateways", |sources| gateways::check(sources).boxed()),
+    ("backends", |sources| backends::check(sources).boxed()),
+    ("jobs", |sources| jobs::check(sources).boxed()),
+    ("autoscalers", |sources| autoscalers::check(sources).boxed()),
+    ("releases", |sources| releases::check(sources).boxed()),
 ];
 
 /// Runs the checks when it is asked. Clones share the results that are reused.

@@ -1,68 +1,91 @@
-//! Finds the workloads that were available and have no ready pod, and those whose rollout has stalled. Only for these, it reads
-//! the history.
+//! Finds the workloads that were available and have no ready pod, those whose rollout has stalled, and those that lack replicas.
+//! It reads the history only for workloads that are incomplete, or have just changed.
 //!
 //! | Module | Responsibility |
 //! |---|---|
 //! | `workload` | what a workload says about itself, and which pods it has |
-//! | `outage` | since when it has been down |
+//! | `outage` | since when it has lacked ready pods |
+//! | `replaced` | how the pods were doing that it has just lost |
+//! | `witness` | which pod shows why |
 //! | `verdict` | whether it is reported, and the next step |
 
 mod outage;
+mod replaced;
 mod verdict;
+mod witness;
 mod workload;
 
-use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
 
-use controller_runtime::ObjectKey;
+use controller_runtime::{ObjectKey, ResourceType};
 use jiff::Timestamp;
+use json_tree::Value;
 use netproxy::views::{UntypedObject, text};
 
 use super::changes::{self, FoundChanges};
-use super::outcome::{CheckOutput, FindingObject, UnhealthyObject};
+use super::outcome::{CheckOutput, FindingObject, GRACE, UnhealthyObject};
+use super::past::BudgetedHistory;
+use super::restarts::{PROBATION_MAX, STABLE};
 use super::sources::{CheckError, CheckSources};
 use super::{past, pods, pressure};
 use crate::status::finding::{HealthFinding, in_turns};
+use outage::Outages;
 use verdict::FailingWorkload;
-use workload::{KINDS, PodsByOwner, Workload};
+use witness::WorkloadPods;
+use workload::{DEPLOYMENT, KINDS, PodsByOwner, Workload};
 
-/// The workloads that one status examines.
+const REPLICA_SETS: ResourceType = ResourceType::namespaced("apps", "v1", "replicasets", "ReplicaSet");
+const REVISION: &str = "deployment.kubernetes.io/revision";
+
+/// The workloads that one status examines, and the further ones that have just become complete.
 const WORKLOADS_MAX: usize = 250;
+const RECOVERED_MAX: usize = 50;
 /// The objects of a workload that are searched for its ReplicaSets.
 const OWNED_MAX: usize = 100;
 /// The Services of a namespace that are compared with each of them, and the labels of their selectors.
 const SERVICES_MAX: usize = 500;
 const SELECTOR_LABELS_MAX: usize = 16;
 
+struct Candidate {
+    workload: Workload,
+    pods: WorkloadPods,
+    /// The time of the verdict, and the present one. The former can be [ahead](CheckSources::ahead).
+    now: Timestamp,
+    present: Timestamp,
+}
+
 pub(super) async fn check(sources: &CheckSources) -> Result<CheckOutput, CheckError> {
     let mut output = CheckOutput::default();
-    let mut candidates = Vec::new();
+    let mut incomplete = Vec::new();
 
     for kind in &KINDS {
         let objects = sources.list_rare(&kind.resource, "", kind.keep).await?;
-        candidates.extend(objects.into_iter().map(|object| Workload::new(kind, object)));
+        incomplete.extend(objects.into_iter().map(|object| Workload::new(kind, object)));
     }
 
-    for workload in candidates.iter().filter(|workload| workload.is_down()) {
+    for workload in incomplete.iter().filter(|workload| workload.is_down()) {
         let listed = UnhealthyObject::new(&workload.object.metadata, workload.kind.name);
         output.unready_workloads.push(listed);
     }
 
-    // Rollouts are normal, so they do not take the places of the workloads that are down.
-    candidates.sort_by_key(|workload| !workload.is_down());
-    let mut candidates = in_turns(candidates, |workload| &workload.subject);
-    candidates.truncate(WORKLOADS_MAX);
+    let recovered = recovered(sources, &incomplete).await?;
 
-    let (down, rolling): (Vec<_>, Vec<_>) = candidates.into_iter().partition(Workload::is_down);
+    // Rollouts are normal, so they take neither the places nor the budget of the workloads that are down.
+    incomplete.sort_by_key(|workload| !workload.is_down());
+    let mut incomplete = in_turns(incomplete, |workload| &workload.subject);
+    incomplete.truncate(WORKLOADS_MAX);
 
-    let mut dated = past::read_each(sources, down, Workload::namespace, |history, workload| {
-        outage::down_since(history, &workload.key(), &workload.object)
-    })
-    .await?;
+    let (down, mut others): (Vec<_>, Vec<_>) = incomplete.into_iter().partition(Workload::is_down);
+    others.extend(recovered);
 
-    dated.extend(rolling.into_iter().map(|workload| (workload, None)));
+    let mut of_namespace = BTreeMap::new();
+    let mut failing = Vec::new();
 
-    let failing = with_pods(sources, dated).await?;
+    for workloads in [down, others] {
+        let candidates = with_pods(sources, &mut of_namespace, workloads).await?;
+        failing.extend(with_history(sources, candidates).await?);
+    }
 
     let searched = past::read_each(
         sources,
@@ -83,20 +106,52 @@ pub(super) async fn check(sources: &CheckSources) -> Result<CheckOutput, CheckEr
     Ok(output)
 }
 
-/// The workloads that may be reported, given since when each has been down.
+/// The workloads whose pods have just become ready after an outage. They may only be between two crashes.
+async fn recovered(sources: &CheckSources, incomplete: &[Workload]) -> Result<Vec<Workload>, CheckError> {
+    let now = sources.circumstances.now;
+    let known: BTreeSet<_> = incomplete.iter().map(|workload| &workload.subject).collect();
+    let horizon = past::revision_at(sources, now - PROBATION_MAX).await?;
+    let mut changed = Vec::new();
+
+    for kind in &KINDS {
+        for key in sources.changed_since(&kind.resource, horizon).await? {
+            changed.push((format!("{}/{key}", kind.name), kind, key));
+        }
+    }
+
+    changed.retain(|(subject, ..)| !known.contains(subject));
+    let mut workloads = Vec::new();
+
+    for (_, kind, key) in in_turns(changed, |(subject, ..)| subject)
+        .into_iter()
+        .take(RECOVERED_MAX)
+    {
+        let object = sources.get::<UntypedObject>(&kind.resource, &key).await?;
+        let alive = object.filter(|object| !object.metadata.deleting());
+        workloads.extend(alive.map(|object| (Workload::new(kind, object), now)));
+    }
+
+    let dated = past::read_each(
+        sources,
+        workloads,
+        |(workload, _)| workload.namespace(),
+        |history, (workload, now)| Outages::read(history, workload, PROBATION_MAX, *now).of_some,
+    );
+
+    let mut dated = dated.await?;
+    dated.retain(|(_, shortage)| shortage.is_some_and(|shortage| shortage.length() >= GRACE));
+
+    Ok(dated.into_iter().map(|((workload, _), _)| workload).collect())
+}
+
 async fn with_pods(
     sources: &CheckSources,
-    workloads: Vec<(Workload, Option<Timestamp>)>,
-) -> Result<Vec<FailingWorkload>, CheckError> {
-    let mut of_namespace = BTreeMap::<String, PodsByOwner>::new();
-    let mut failing = Vec::new();
+    of_namespace: &mut BTreeMap<String, PodsByOwner>,
+    workloads: Vec<Workload>,
+) -> Result<Vec<Candidate>, CheckError> {
+    let mut candidates = Vec::new();
 
-    for (workload, down_since) in workloads {
-        // The findings of its pods describe a workload that has never come up.
-        if workload.is_down() && down_since.is_none() && !workload.has_missed_deadline() {
-            continue;
-        }
-
+    for mut workload in workloads {
         let pods = match of_namespace.entry(workload.namespace().to_owned()) {
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(place) => place.insert(PodsByOwner::new(
@@ -104,18 +159,98 @@ async fn with_pods(
             )),
         };
 
-        let own = pods.take(&workload);
+        if workload.kind.name == DEPLOYMENT {
+            workload.template_id = template_hash(sources, &workload).await?;
+        }
+
+        candidates.push(Candidate {
+            pods: WorkloadPods::new(pods.take(&workload)),
+            workload,
+            now: sources.now(),
+            present: sources.circumstances.now,
+        });
+    }
+
+    Ok(candidates)
+}
+
+/// The hash that the pods of the newest ReplicaSet of a Deployment have.
+async fn template_hash(sources: &CheckSources, deployment: &Workload) -> Result<Option<String>, CheckError> {
+    let metadata = &deployment.object.metadata;
+
+    for key in sources
+        .owned(metadata, &REPLICA_SETS)
+        .await?
+        .iter()
+        .take(OWNED_MAX)
+    {
+        if let Some(set) = sources.get::<UntypedObject>(&REPLICA_SETS, key).await?
+            && set.metadata.annotations.get(REVISION) == metadata.annotations.get(REVISION)
+        {
+            return Ok(set.metadata.labels.get(workload::TEMPLATE_HASH).cloned());
+        }
+    }
+
+    Ok(None)
+}
+
+/// The workloads that may be reported.
+async fn with_history(
+    sources: &CheckSources,
+    candidates: Vec<Candidate>,
+) -> Result<Vec<FailingWorkload>, CheckError> {
+    let read = past::read_each(
+        sources,
+        candidates,
+        |candidate| candidate.workload.namespace(),
+        |history, candidate| candidate.read_history(history),
+    );
+
+    let mut failing = Vec::new();
+
+    for (
+        Candidate {
+            workload, mut pods, ..
+        },
+        (outages, replaced),
+    ) in read.await?
+    {
+        // The findings of its pods describe a workload that has never come up.
+        if workload.is_down() && outages.of_all.is_none() && !workload.has_missed_deadline() {
+            continue;
+        }
+
+        for (pod, deleted) in replaced {
+            pods.replaced.extend(pods::replaced(sources, pod, deleted).await);
+        }
+
         let warning = sources
             .warning(&workload.object.metadata.uid, &["FailedCreate"])
             .await;
-        let candidate = FailingWorkload::new(workload, down_since, own, warning);
 
-        if candidate.has_outlasted_start(sources.now()) {
+        let candidate = FailingWorkload::new(workload, outages, pods, warning, sources.now());
+
+        if candidate.has_outlasted_start() {
             failing.push(candidate);
         }
     }
 
     Ok(failing)
+}
+
+impl Candidate {
+    /// Its outages, and its replaced pods if the present ones do not say enough.
+    fn read_history(&self, history: &mut BudgetedHistory) -> (Outages, Vec<(Value, Timestamp)>) {
+        let stable = self.pods.probation(&self.workload).unwrap_or(STABLE);
+        let outages = Outages::read(history, &self.workload, stable, self.now);
+
+        if self.pods.has_lasting_failure(&self.workload) {
+            return (outages, Vec::new());
+        }
+
+        let replaced = replaced::recently(history, &self.workload, self.present);
+        (outages, replaced.unwrap_or_default())
+    }
 }
 
 /// Adds what the finding explains, and what would explain it.

@@ -9,10 +9,14 @@
 //! | `edits`, `fields` | what has changed in one object |
 //! | `fit` | how well that fits the symptom |
 //! | `undo` | the wording, and the command |
+//! | `keeper` | which program would take that command back |
+//! | `breaking` | the simpler search for objects without pods |
 
+mod breaking;
 mod edits;
 mod fields;
 mod fit;
+mod keeper;
 mod undo;
 mod uses;
 
@@ -23,10 +27,15 @@ use std::ops::ControlFlow;
 use jiff::{SignedDuration, Timestamp};
 use json_tree::Value;
 use raft_store::{ChangeKind, Key, Revision};
+use values::command_line;
+use values::shell::CommandLine;
 
 use super::past::{BudgetedHistory, time_of};
+use super::restarts::STABLE;
+use super::sources::time;
 use super::symptoms::Symptom;
 use crate::status::finding::PrecedingChange;
+pub(super) use breaking::breaking_change;
 use edits::{EditLog, FailureTimes, JudgedEdit};
 pub(super) use fit::Fit;
 use fit::ObjectRole;
@@ -37,10 +46,12 @@ const NAMED_MAX: usize = 3;
 /// How long before a failure every change counts, and how long one with which no pod has started yet.
 const SHORTLY: SignedDuration = SignedDuration::from_mins(15);
 const DORMANT_MAX: SignedDuration = SignedDuration::from_hours(24);
-/// A pod that crashes can be ready for a shorter time after each start.
-pub(super) const STABLE: SignedDuration = SignedDuration::from_secs(30);
+/// The time in which probes with the default settings notice a change of the network.
+const PROBING_MAX: SignedDuration = SignedDuration::from_mins(1);
+/// The times of objects have whole seconds.
+pub(super) const ROUNDING: SignedDuration = SignedDuration::from_secs(1);
 
-/// A workload that is down or stalled.
+/// A workload or a CronJob whose pods fail.
 pub(super) struct WorkloadFailure {
     pub(super) key: Key,
     pub(super) symptom: Symptom,
@@ -50,6 +61,8 @@ pub(super) struct WorkloadFailure {
     pub(super) observed: Timestamp,
     /// The claims of that pod.
     pub(super) claims: Vec<String>,
+    /// Set if its pods keep crashing. A shorter time with ready pods then proves nothing.
+    pub(super) probation: Option<SignedDuration>,
 }
 
 #[derive(Default)]
@@ -68,6 +81,8 @@ pub(super) struct SuspectedChange {
     pub(super) effect: ChangeEffect,
     /// Whether the field has got another value since.
     pub(super) is_overwritten: bool,
+    /// Whether running pods have stopped working right after it, without a rollout.
+    pub(super) is_immediate: bool,
 }
 
 /// How an undo reaches the pods.
@@ -89,8 +104,9 @@ struct WorkingPeriod {
     /// The revision and the time with which it began. `None` while the next version belongs to it too.
     start: Option<(Revision, Timestamp)>,
     end: Option<Timestamp>,
-    /// Whether it has lasted, or was ended by a new template. Otherwise the search continues with an earlier one.
+    /// Whether it has lasted, or a user has ended it. Otherwise the search continues with an earlier one.
     is_proven: bool,
+    probation: Option<SignedDuration>,
 }
 
 struct ChangeSearch<'a> {
@@ -98,6 +114,8 @@ struct ChangeSearch<'a> {
     times: FailureTimes,
     best: Vec<JudgedEdit>,
     repaired: Option<Timestamp>,
+    /// When the template was last changed before the failure.
+    rolled_out: Option<Timestamp>,
 }
 
 pub(super) fn find(history: &mut BudgetedHistory, failure: &WorkloadFailure) -> FoundChanges {
@@ -106,9 +124,11 @@ pub(super) fn find(history: &mut BudgetedHistory, failure: &WorkloadFailure) -> 
         times: FailureTimes {
             onset: failure.down_since.unwrap_or(failure.observed),
             proven: Revision::ZERO,
+            worked_until: None,
         },
         best: Vec::new(),
         repaired: None,
+        rolled_out: None,
     };
 
     if let Err(error) = search.run(history) {
@@ -116,6 +136,30 @@ pub(super) fn find(history: &mut BudgetedHistory, failure: &WorkloadFailure) -> 
     }
 
     search.result(history)
+}
+
+impl SuspectedChange {
+    /// The advice for its change. `restart` makes the pods notice an undo.
+    pub(super) fn repair(
+        self,
+        change: &PrecedingChange,
+        namespace: &str,
+        restart: Option<CommandLine>,
+    ) -> Option<String> {
+        if self.effect == ChangeEffect::Push {
+            let push = command_line!("kontiki image push -n {} IMAGE", namespace);
+            return Some(format!(
+                "push the earlier image again, and delete the pods that are not ready: {push}"
+            ));
+        }
+
+        let advice = undo::advice(change)?;
+
+        Some(match restart {
+            Some(restart) if change.undo.is_some() => format!("{advice} && {restart}"),
+            _ => advice,
+        })
+    }
 }
 
 impl ChangeSearch<'_> {
@@ -134,7 +178,7 @@ impl ChangeSearch<'_> {
 
         let uses = UseSearch {
             namespace: &key.namespace,
-            template: &workload["spec"]["template"],
+            template: &pod_source(&workload)["template"],
             symptom,
             horizon,
             working: period.start.map_or(horizon, |(start, _)| start.max(horizon)),
@@ -156,8 +200,12 @@ impl ChangeSearch<'_> {
     fn read_workload(&mut self, history: &mut BudgetedHistory, workload: Value) -> io::Result<WorkingPeriod> {
         let key = &self.failure.key;
         let mut log = EditLog::new(ObjectRole::Workload, &key.resource, &key.name, workload);
-        let mut period = WorkingPeriod::default();
         let onset = self.times.onset;
+
+        let mut period = WorkingPeriod {
+            probation: self.failure.probation,
+            ..WorkingPeriod::default()
+        };
 
         let walked = history.versions(key, &mut |record, older| {
             let time = time_of(record);
@@ -166,11 +214,14 @@ impl ChangeSearch<'_> {
                 return ControlFlow::Break(());
             }
 
-            period.visit(
-                (record.revision, time),
-                is_whole(&older),
-                log.changes_template(&older),
-            );
+            let changes_template = log.changes("template", &older);
+
+            if changes_template && time <= onset {
+                self.rolled_out.get_or_insert(time);
+            }
+
+            let is_edited = changes_template || log.changes("replicas", &older);
+            period.visit((record.revision, time), is_whole(&older), is_edited);
             log.visit(record, older)
         });
 
@@ -178,6 +229,7 @@ impl ChangeSearch<'_> {
             && (period.is_proven || period.start.is_none())
         {
             self.times.onset = self.failure.down_since.map_or(end, |since| since.max(end));
+            self.times.worked_until = Some(end);
         }
 
         if let Some((start, _)) = period.start
@@ -255,17 +307,28 @@ impl ChangeSearch<'_> {
                 || (first.fit > Fit::Weak && first.edit.record.revision > self.times.proven)
         };
 
-        let suspect = self.best.first().filter(is_suspect).map(|first| SuspectedChange {
-            fit: first.fit,
-            is_overwritten: first.edit.is_overwritten,
-            effect: match first.role {
+        let probed_since = self.times.onset - PROBING_MAX;
+
+        let suspect = self.best.first().filter(is_suspect).map(|first| {
+            let effect = match first.role {
                 ObjectRole::Workload => ChangeEffect::Rollout,
                 ObjectRole::Image => ChangeEffect::Push,
                 ObjectRole::CalledService | ObjectRole::Inbound | ObjectRole::Outbound => {
                     ChangeEffect::AtOnce
                 }
                 _ => ChangeEffect::AtStart,
-            },
+            };
+
+            let is_close = (probed_since..=self.times.onset).contains(&time_of(&first.edit.record));
+
+            SuspectedChange {
+                fit: first.fit,
+                effect,
+                is_overwritten: first.edit.is_overwritten,
+                is_immediate: effect == ChangeEffect::AtOnce
+                    && is_close
+                    && self.rolled_out < Some(probed_since),
+            }
         });
 
         let describe = |judged: &JudgedEdit| {
@@ -287,22 +350,22 @@ impl ChangeSearch<'_> {
 }
 
 impl WorkingPeriod {
-    /// Takes a change, and whether all pods were ready and up to date before it.
-    fn visit(&mut self, (revision, time): (Revision, Timestamp), was_whole: bool, changes_template: bool) {
+    /// Takes a change, whether all pods were ready and up to date before it, and whether it asks for other pods.
+    fn visit(&mut self, (revision, time): (Revision, Timestamp), was_whole: bool, is_edited: bool) {
         let is_inside = self.end.is_some() && self.start.is_none();
+        let is_ended_by_user = is_edited && self.probation.is_none();
+        let stable = self.probation.unwrap_or(STABLE);
 
         match (is_inside, was_whole) {
-            (true, true) => self.is_proven |= changes_template,
+            (true, true) => self.is_proven |= is_ended_by_user,
             (true, false) => {
                 self.start = Some((revision, time));
-                self.is_proven |= self.end.is_some_and(|end| end.duration_since(time) >= STABLE);
+                self.is_proven |= self.end.is_some_and(|end| end.duration_since(time) >= stable);
             }
             (false, true) if !self.is_proven => {
-                *self = Self {
-                    start: None,
-                    end: Some(time),
-                    is_proven: changes_template,
-                };
+                self.start = None;
+                self.end = Some(time);
+                self.is_proven = is_ended_by_user;
             }
             (false, _) => {}
         }
@@ -319,9 +382,23 @@ impl WorkingPeriod {
     }
 }
 
-/// Whether all pods of a version of a workload are ready and have its template.
-fn is_whole(workload: &Value) -> bool {
+/// The part of a workload or a CronJob that has the template of its pods.
+fn pod_source(workload: &Value) -> &Value {
+    let of_jobs = &workload["spec"]["jobTemplate"]["spec"];
+    if of_jobs.is_null() {
+        &workload["spec"]
+    } else {
+        of_jobs
+    }
+}
+
+/// Whether all pods of a version of a workload are ready and have its template, or the last run of a CronJob has succeeded.
+pub(super) fn is_whole(workload: &Value) -> bool {
     let status = &workload["status"];
+
+    if let Some(success) = time(&status["lastSuccessfulTime"]) {
+        return Some(success) >= time(&status["lastScheduleTime"]);
+    }
 
     let (wanted, counts) = match workload["spec"]["replicas"].as_u64() {
         Some(replicas) => (replicas, ["replicas", "updatedReplicas", "readyReplicas"]),

@@ -7,13 +7,15 @@ use ingress::{ConfigState, NOT_SERVED_SINCE};
 use jiff::Timestamp;
 use netproxy::model::INGRESS_NAMESPACE;
 use netproxy::views::{SERVICES, UntypedObject, items, text};
-use raft_store::View;
+use raft_store::{Key, View};
 
 use super::certificates::{self, CertificateUse, RenewedBy};
+use super::changes::breaking_change;
 use super::outcome::{CheckOutput, FindingObject, GRACE, SHORT_GRACE, listing, named, quoted};
+use super::past::{self, BudgetedHistory};
 use super::sources::{CheckError, CheckSources, dated, has_lasted};
 use crate::status::catalog::FindingName;
-use crate::status::finding::HealthFinding;
+use crate::status::finding::{HealthFinding, PrecedingChange, namespace};
 
 const INGRESSES: ResourceType = ResourceType::namespaced("networking.k8s.io", "v1", "ingresses", "Ingress");
 
@@ -61,7 +63,44 @@ pub(super) async fn check(sources: &CheckSources) -> Result<CheckOutput, CheckEr
     }
 
     findings.extend(certificates::check(sources, &uses).await?);
+
+    let has_broken = |finding: &HealthFinding| {
+        finding.is(FindingName::IngressNoLongerServed) || finding.is(FindingName::ServedCertificateUnusable)
+    };
+
+    let (broken, mut findings): (Vec<_>, Vec<_>) = findings.into_iter().partition(has_broken);
+    let searched = past::read_each(
+        sources,
+        broken,
+        |finding| namespace(&finding.subject).unwrap_or_default(),
+        culprit,
+    );
+
+    for (mut finding, change) in searched.await? {
+        finding.changes.extend(change);
+        findings.push(finding);
+    }
+
     Ok(CheckOutput::of(findings))
+}
+
+/// The change of its class, or the deletion of its Secret, that is behind a finding about an Ingress.
+fn culprit(history: &mut BudgetedHistory, finding: &HealthFinding) -> Option<PrecedingChange> {
+    let (namespace, name) = finding.subject.strip_prefix("ingress/")?.split_once('/')?;
+    let key = Key::new("ingresses.networking.k8s.io", namespace, name);
+    let present = history.present(&key).ok()?;
+
+    if finding.is(FindingName::IngressNoLongerServed) {
+        return breaking_change(history, &key, &mut |version| {
+            version["spec"]["ingressClassName"] != present["spec"]["ingressClassName"]
+                && version["metadata"]["annotations"][NOT_SERVED_SINCE].is_null()
+        });
+    }
+
+    items(&present["spec"]["tls"]).iter().find_map(|tls| {
+        let secret = Key::new("secrets", namespace, tls["secretName"].as_str()?);
+        breaking_change(history, &secret, &mut |_| true)
+    })
 }
 
 /// `None` if Kontiki has no rules for the object.

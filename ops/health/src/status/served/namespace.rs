@@ -31,6 +31,7 @@ const FAILURES: &[FindingName] = &[
     FindingName::PodVolumeNotAttached,
     FindingName::PodNotStarting,
     FindingName::PodCreationRefused,
+    FindingName::JobFailed,
     FindingName::ClaimPending,
     FindingName::LoadBalancerPending,
     FindingName::IngressNotServed,

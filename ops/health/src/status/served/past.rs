@@ -70,6 +70,23 @@ pub(super) async fn read_each<T: Send + 'static, U: Send + 'static>(
     reading.await.map_err(|_| CheckError::Panicked)
 }
 
+/// The newest revision at a time, or the present one if the history cannot be read.
+pub(super) async fn revision_at(sources: &CheckSources, time: Timestamp) -> Result<Revision, CheckError> {
+    let present = sources.view().await?.revision();
+    let read = read_each(
+        sources,
+        vec![time],
+        |_| "",
+        |history, time| history.revision_at(*time),
+    )
+    .await?;
+
+    Ok(read
+        .into_iter()
+        .find_map(|(_, revision)| revision.ok())
+        .unwrap_or(present))
+}
+
 pub(super) fn time_of(record: &HistoryRecord) -> Timestamp {
     Timestamp::from_microsecond(record.time_us).unwrap_or_default()
 }

@@ -14,6 +14,7 @@ use super::claims::VOLUMES;
 use super::outcome::{CheckOutput, FindingObject, GRACE, SHORT_GRACE, UnhealthyObject, quoted, word};
 use super::pressure::PodConstraints;
 use super::pulls::{OF_PULLS, failed_pull};
+use super::restarts::{CrashLoop, last_end};
 use super::sources::{CheckError, CheckSources, WarningEvent, condition, has_lasted, is_ready, said, time};
 use super::symptoms::{CREATING, STARTING, Symptom, containers};
 use crate::status::catalog::FindingName;
@@ -34,6 +35,11 @@ const ATTACH_FIX: &str =
 const VOLUME_GRACE: SignedDuration = SignedDuration::from_secs(20);
 /// The grace period of a pod that shows no error.
 const START_GRACE: SignedDuration = SignedDuration::from_secs(45);
+
+/// The state of a container that has failed, and is not restarted.
+const ENDED: &str = "Failed";
+/// The newest pods of a Job that are read.
+const JOB_PODS_MAX: usize = 5;
 
 /// A pod without its containers.
 #[derive(Default, Deserialize)]
@@ -73,13 +79,18 @@ struct PendingCause {
     grace: SignedDuration,
 }
 
-/// A pod of a workload that is down or stalled.
+/// A pod of a workload that may be failing.
+#[derive(Clone)]
 pub(super) struct WorkloadPod {
     pub(super) metadata: ObjectMetadata,
     pub(super) is_ready: bool,
     /// When it was created, or its readiness last changed.
     pub(super) changed: Option<Timestamp>,
+    /// The time at which it was like this.
+    pub(super) seen: Timestamp,
     pub(super) symptom: Symptom,
+    /// Set if it [keeps crashing](CrashLoop::probation).
+    pub(super) probation: Option<SignedDuration>,
     pub(super) claims: Vec<String>,
     /// Names the pod, its node and the reason.
     pub(super) why: String,
@@ -128,7 +139,7 @@ pub(super) async fn check_pending(sources: &CheckSources) -> Result<CheckOutput,
             .pending_pods
             .push(UnhealthyObject::new(&pod.metadata, &cause.reason));
 
-        if let Some(failing) = failing(&pod) {
+        if let Some(failing) = failing(&pod, sources.now()) {
             outcome.append(failing);
             continue;
         }
@@ -177,30 +188,77 @@ pub(super) async fn reasons(sources: &CheckSources, namespace: &str) -> Result<V
 
     for pod in sources.list(&PODS, namespace, fields, Some::<Pod>).await? {
         let has_lost_node = away.contains(&pod.spec.node_name);
-
-        let warning = match condition(&pod.status, "Ready")["status"] == "True" {
-            true => None,
-            false => sources.warning(&pod.metadata.uid, &[]).await,
-        };
-
-        all.push(WorkloadPod::new(pod, warning, has_lost_node));
+        all.push(WorkloadPod::read(sources, pod, has_lost_node, sources.now()).await);
     }
 
     Ok(all)
 }
 
+/// The newest pods of a Job that have not succeeded.
+pub(super) async fn of_job(
+    sources: &CheckSources,
+    job: &ObjectMetadata,
+) -> Result<Vec<WorkloadPod>, CheckError> {
+    let mut all = Vec::new();
+
+    for key in sources.owned(job, &PODS).await?.iter().take(JOB_PODS_MAX) {
+        if let Some(pod) = sources.get::<Pod>(&PODS, key).await?
+            && pod.status["phase"] != "Succeeded"
+        {
+            all.push(WorkloadPod::read(sources, pod, false, sources.now()).await);
+        }
+    }
+
+    Ok(all)
+}
+
+/// The last version of a pod before its deletion.
+pub(super) async fn replaced(sources: &CheckSources, pod: Value, deleted: Timestamp) -> Option<WorkloadPod> {
+    let pod = json_tree::from_value(pod).ok()?;
+    Some(WorkloadPod::read(sources, pod, false, deleted).await)
+}
+
 impl WorkloadPod {
-    fn new(pod: Pod, warning: Option<&WarningEvent>, has_lost_node: bool) -> Self {
+    /// The pod of a lost node counts as ready for a while, and so does one between two crashes.
+    pub(super) fn is_unwell(&self) -> bool {
+        !self.is_ready || self.has_lost_node || self.probation.is_some()
+    }
+
+    async fn read(sources: &CheckSources, pod: Pod, has_lost_node: bool, seen: Timestamp) -> Self {
+        let uid = &pod.metadata.uid;
+
+        // The latest warning of a crash loop is only about its back-off.
+        let warning = if CrashLoop::of_pod(&pod.status, seen).is_some() {
+            sources.warning(uid, &["Unhealthy"]).await
+        } else if condition(&pod.status, "Ready")["status"] != "True" {
+            sources.warning(uid, &[]).await
+        } else {
+            None
+        };
+
+        Self::new(pod, warning, has_lost_node, seen)
+    }
+
+    fn new(pod: Pod, warning: Option<&WarningEvent>, has_lost_node: bool, seen: Timestamp) -> Self {
         let node = &pod.spec.node_name;
         let ready = condition(&pod.status, "Ready");
         let describe = FindingObject::new("pod", &pod.metadata).describe();
+        let crash_loop = CrashLoop::of_pod(&pod.status, seen);
+        let of_probe = warning.filter(|warning| warning.reason == "Unhealthy");
 
-        let (reason, fix) = match failure(&pod.status) {
+        let (reason, fix) = match failure(&pod.status, seen).or_else(|| final_failure(&pod.status)) {
             _ if has_lost_node => (
                 "its node is not Ready".to_owned(),
                 command_line!("kubectl describe node {}", word(node)).into(),
             ),
-            Some(failure) => (failure.reason.clone(), of_failure(&pod, &failure).fix),
+            Some(failure) => {
+                let reason = match of_probe.filter(|warning| !warning.message.starts_with("Readiness")) {
+                    Some(warning) => format!("{}; {}", failure.reason, warning.message),
+                    None => failure.reason.clone(),
+                };
+
+                (reason, of_failure(&pod, &failure).fix)
+            }
             None if pod.status["phase"] == "Pending" => {
                 let PendingCause { reason, fix, .. } = match node.is_empty() {
                     true => unscheduled(&pod),
@@ -210,9 +268,7 @@ impl WorkloadPod {
                 (reason, fix)
             }
             None => {
-                let of_probe = warning.filter(|warning| warning.reason == "Unhealthy");
                 let reason = of_probe.map(|warning| &*warning.message).or(said(ready));
-
                 (reason.unwrap_or("it is not ready").to_owned(), describe)
             }
         };
@@ -232,7 +288,9 @@ impl WorkloadPod {
         Self {
             needs: needs(&pod).collect(),
             claims: claims(&pod).map(|claim| claim.name).collect(),
-            symptom: Symptom::of_pod(&pod.status, warning),
+            symptom: Symptom::of_pod(&pod.status, warning, crash_loop.as_ref()),
+            probation: crash_loop.map(|found| found.probation),
+            seen,
             is_ready: ready["status"] == "True",
             changed: time(&ready["lastTransitionTime"]).max(pod.metadata.creation_timestamp),
             metadata: pod.metadata,
@@ -334,18 +392,29 @@ fn not_attached(reason: String) -> PendingCause {
 pub(super) async fn check_running(sources: &CheckSources) -> Result<CheckOutput, CheckError> {
     let mut outcome = CheckOutput::default();
 
-    for failing in sources
-        .list_rare(&PODS, "status.phase=Running", |pod: Pod| failing(&pod))
+    // The filter is remembered for each version, so it must not depend on the time. At the earliest one, no pod has recovered.
+    let has_failed = |pod: Pod| {
+        failure(&pod.status, Timestamp::UNIX_EPOCH)
+            .is_some()
+            .then_some(pod)
+    };
+
+    for pod in sources
+        .list_rare(&PODS, "status.phase=Running", has_failed)
         .await?
     {
-        outcome.append(failing);
+        outcome.append(failing(&pod, sources.now()).unwrap_or_default());
     }
 
     Ok(outcome)
 }
 
-fn failing(pod: &Pod) -> Option<CheckOutput> {
-    let failure = failure(&pod.status).filter(|_| !pod.metadata.deleting())?;
+fn failing(pod: &Pod, now: Timestamp) -> Option<CheckOutput> {
+    if pod.metadata.deleting() {
+        return None;
+    }
+
+    let failure = failure(&pod.status, now)?;
     let failing_pods = vec![UnhealthyObject::new(&pod.metadata, &failure.reason)];
 
     Some(CheckOutput {
@@ -365,7 +434,7 @@ fn of_failure(
     let about = FindingObject::new("pod", &pod.metadata);
 
     let (name, fix) = match *state {
-        "CrashLoopBackOff" => {
+        "CrashLoopBackOff" | ENDED => {
             let ObjectMetadata { namespace, name, .. } = &pod.metadata;
             let logs = command_line!(
                 "kubectl -n {} logs {} -c {}",
@@ -383,9 +452,10 @@ fn of_failure(
     about.finding(name, format!("keeps failing: {}", quoted(reason)), fix)
 }
 
-/// Why a container of a pod keeps failing. Between two starts it is either waiting or terminated. A pending pod whose
-/// containers have never run is only pending.
-fn failure(status: &Value) -> Option<FailingContainer<'_>> {
+/// Why a container of a pod keeps failing. A pending pod whose containers have never run is only pending.
+fn failure(status: &Value, now: Timestamp) -> Option<FailingContainer<'_>> {
+    let looping = CrashLoop::of_pod(status, now).map(|found| found.container);
+
     containers(status).find_map(|container| {
         let state = &container["state"];
         let restarts = container["restartCount"].as_u64().unwrap_or(0);
@@ -400,14 +470,12 @@ fn failure(status: &Value) -> Option<FailingContainer<'_>> {
             _ if has_failed_again => "CrashLoopBackOff",
             "CrashLoopBackOff" => waiting,
             _ if !STARTING.contains(&waiting) && status["phase"] == "Running" => waiting,
+            _ if looping == Some(container) => "CrashLoopBackOff",
             _ => return None,
         };
 
-        let last = [&state["terminated"], &container["lastState"]["terminated"]]
-            .into_iter()
-            .find(|end| end.is_object());
-
-        let last = last.map(|end| format!(", last exit code {} ({})", end["exitCode"], text(&end["reason"])));
+        let last = last_end(container)
+            .map(|end| format!(", last exit code {} ({})", end["exitCode"], text(&end["reason"])));
         let name = text(&container["name"]);
 
         let whole = format!(
@@ -419,6 +487,28 @@ fn failure(status: &Value) -> Option<FailingContainer<'_>> {
             container: name,
             state: reason,
             reason: whole,
+        })
+    })
+}
+
+/// Why a pod has failed whose containers are not restarted.
+fn final_failure(status: &Value) -> Option<FailingContainer<'_>> {
+    if status["phase"] != "Failed" {
+        return None;
+    }
+
+    containers(status).find_map(|container| {
+        let end = &container["state"]["terminated"];
+        let code = end["exitCode"].as_i64().filter(|code| *code != 0)?;
+        let name = text(&container["name"]);
+
+        Some(FailingContainer {
+            container: name,
+            state: ENDED,
+            reason: format!(
+                "container {name} has ended with exit code {code} ({})",
+                text(&end["reason"])
+            ),
         })
     })
 }
@@ -644,7 +734,9 @@ mod tests {
                     json!({"phase": phase, list: [{"name": "c", "state": state, "restartCount": restarts}]});
 
                 assert_eq!(
-                    failure(&status).map(|failure| failure.reason).as_deref(),
+                    failure(&status, Timestamp::UNIX_EPOCH)
+                        .map(|failure| failure.reason)
+                        .as_deref(),
                     reason,
                     "{status}"
                 );

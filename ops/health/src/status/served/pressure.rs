@@ -26,6 +26,7 @@ const CONDITIONS: [(&str, &str); 3] = [
 const CLAIMS_MAX: usize = 4;
 
 /// What limits the nodes of a pod.
+#[derive(Clone)]
 pub(super) struct PodConstraints {
     pub(super) selector: BTreeMap<String, String>,
     pub(super) claims: Vec<ObjectKey>,

@@ -7,17 +7,18 @@
 //! The sources for the status of one namespace have only the objects there that its reader may list, the classes of the cluster,
 //! and the nodes of its pods. A check that reads through them therefore discloses nothing else, and takes no longer in a large cluster.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use access::seal::Keyring;
 use apiserver::NamespaceReader;
-use controller_runtime::{ObjectKey, ObjectPath, ResourceType};
+use controller_runtime::{ObjectKey, ObjectMetadata, ObjectPath, ResourceType};
 use jiff::{SignedDuration, Timestamp};
 use json_tree::Value;
 use netproxy::views::{NODES, SERVICES, SLICES, UntypedObject, items, text};
-use raft_store::{Store, View};
+use raft_store::{Entry, Revision, Store, View};
 use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use tokio::sync::OnceCell;
@@ -37,6 +38,8 @@ const LEASE_WARNING: SignedDuration = SignedDuration::from_secs(10);
 const PAGE_SIZE: usize = 500;
 /// Objects of the cluster in one list. Upstream supports fewer of each kind.
 const OBJECTS_MAX: usize = 200_000;
+/// The dependents of one object that are compared.
+const DEPENDENTS_MAX: usize = 1000;
 
 /// How the checks reach the objects.
 #[derive(Clone)]
@@ -391,7 +394,7 @@ impl CheckSources {
                 .list(&EVENTS, "", "type=Warning", Some::<WarningEvent>)
                 .await?;
 
-            all.sort_by_key(|warning| std::cmp::Reverse(warning.last_timestamp.or(warning.event_time)));
+            all.sort_by_key(|warning| Reverse(warning.last_timestamp.or(warning.event_time)));
             let mut warnings = WarningEvents::default();
 
             for warning in all {
@@ -486,6 +489,49 @@ impl CheckSources {
             .await?
             .rare(&self.memory, keep)
             .await)
+    }
+
+    /// The objects that were written after a revision, without decoding them.
+    pub(super) async fn changed_since(
+        &self,
+        resource: &ResourceType,
+        revision: Revision,
+    ) -> Result<Vec<ObjectKey>, CheckError> {
+        let name = stored_name(resource);
+
+        if !self.may_list(&name) {
+            return Ok(Vec::new());
+        }
+
+        let list = self.stored(&name, "", "").await?;
+        let entries = list
+            .namespaces()
+            .into_iter()
+            .flat_map(|namespace| list.entries(namespace));
+
+        Ok(entries
+            .filter(|entry| entry.revision > revision)
+            .map(key_of)
+            .collect())
+    }
+
+    /// The dependents of an object, the newest first.
+    pub(super) async fn owned(
+        &self,
+        owner: &ObjectMetadata,
+        resource: &ResourceType,
+    ) -> Result<Vec<ObjectKey>, CheckError> {
+        let name = stored_name(resource);
+        let all = self.view().await?.by_owner(&owner.uid).take(DEPENDENTS_MAX);
+
+        let mut entries: Vec<_> = all
+            .filter(|entry| {
+                *entry.object.key.resource == *name && *entry.object.key.namespace == *owner.namespace
+            })
+            .collect();
+
+        entries.sort_by_key(|entry| Reverse(entry.created));
+        Ok(entries.into_iter().map(|entry| key_of(entry)).collect())
     }
 
     /// Learns whether the API can list a custom resource, by requesting one object of each version that the store has.
@@ -593,6 +639,10 @@ impl CheckSources {
         self.read_bytes.fetch_add(response.len(), Relaxed);
         controller_runtime::client::decode(&response).map_err(refused)
     }
+}
+
+fn key_of(entry: &Entry) -> ObjectKey {
+    ObjectKey::new(&*entry.object.key.namespace, &*entry.object.key.name)
 }
 
 /// The name of a resource in the store.

@@ -5,6 +5,7 @@ use json_tree::Value;
 use netproxy::views::{items, text};
 
 use super::pulls::OF_PULLS;
+use super::restarts::{CrashLoop, last_end};
 use super::sources::{WarningEvent, condition};
 
 pub(super) const CREATING: &str = "ContainerCreating";
@@ -48,15 +49,21 @@ pub(super) fn containers(status: &Value) -> impl Iterator<Item = &Value> {
 
 impl Symptom {
     /// `warning` is the last one about the pod.
-    pub(super) fn of_pod(status: &Value, warning: Option<&WarningEvent>) -> Self {
+    pub(super) fn of_pod(
+        status: &Value,
+        warning: Option<&WarningEvent>,
+        crash_loop: Option<&CrashLoop<'_>>,
+    ) -> Self {
         let warned = |reason: &str| {
             let warning = warning.filter(|warning| warning.reason == reason);
             warning.map_or("", |warning| &warning.message)
         };
 
+        let is_looping = |container: &Value| crash_loop.is_some_and(|found| found.container == container);
+
         let failed = containers(status)
-            .filter(|container| container["ready"] != true)
-            .find_map(|container| Self::of_container(container, warned("Unhealthy")));
+            .filter(|container| container["ready"] != true || is_looping(container))
+            .find_map(|container| Self::of_container(container, warned("Unhealthy"), is_looping(container)));
 
         if let Some(symptom) = failed {
             return symptom;
@@ -89,7 +96,7 @@ impl Symptom {
         }
     }
 
-    fn of_container(container: &Value, of_probe: &str) -> Option<Self> {
+    fn of_container(container: &Value, of_probe: &str, is_looping: bool) -> Option<Self> {
         let waiting = &container["state"]["waiting"];
         let reason = text(&waiting["reason"]);
 
@@ -102,14 +109,11 @@ impl Symptom {
         }
 
         // A container that has restarted long ago, and has run since, fails only its probe.
-        let is_running_again = container["state"]["running"].is_object() && of_probe.starts_with("Readiness");
+        if !is_looping && container["state"]["running"].is_object() && of_probe.starts_with("Readiness") {
+            return None;
+        }
 
-        let end = [
-            &container["state"]["terminated"],
-            &container["lastState"]["terminated"],
-        ]
-        .into_iter()
-        .find(|end| end.is_object() && !is_running_again)?;
+        let end = last_end(container)?;
 
         let kind = match text(&end["reason"]) {
             "OOMKilled" => SymptomKind::OutOfMemory,
@@ -132,6 +136,20 @@ impl Symptom {
             self.kind,
             SymptomKind::Crash | SymptomKind::OutOfMemory | SymptomKind::Unready
         )
+    }
+
+    /// Whether a quota has no room for the pod.
+    pub(super) fn is_of_quota(&self) -> bool {
+        self.kind == SymptomKind::Refused && self.mentions("exceeded quota")
+    }
+
+    /// Whether fewer pods would fit.
+    pub(super) fn is_of_capacity(&self) -> bool {
+        let lacks_room = ["Insufficient", "Too many pods", "anti-affinity", "free ports"]
+            .iter()
+            .any(|words| self.mentions(words));
+
+        self.is_of_quota() || (self.kind == SymptomKind::Unschedulable && lacks_room)
     }
 
     /// Whether the evidence has this name as a whole word.

@@ -1,88 +1,128 @@
-//! Finds out since when a workload has had no ready pod.
+//! Finds out since when a workload has lacked ready pods.
 //!
 //! Its status does not say, and a pod that crashes is ready for a moment at each start. So this reads the history. Every server
 //! has it, and a new leader therefore neither forgets nor repeats an outage.
 
 use std::ops::ControlFlow;
 
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 use json_tree::Value;
 use netproxy::views::UntypedObject;
-use raft_store::Key;
 
-use super::super::changes::STABLE;
 use super::super::past::{BudgetedHistory, time_of};
+use super::super::restarts::STABLE;
 use super::super::sources::{condition, has_lasted, time};
+use super::workload::Workload;
 
 /// The changes of one workload that are read.
 const CHANGES_MAX: usize = 200;
 
-/// What a version of a workload says about its pods.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// What a version of a workload says about its pods, from worst to best.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum PodReadiness {
     /// It does not exist, or is scaled to zero.
     Unwanted,
     NoneReady,
-    Ready,
+    SomeReady,
+    AllReady,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Outage {
+    pub(super) since: Timestamp,
+    /// The present, unless the pods have just become ready.
+    pub(super) until: Timestamp,
+}
+
+/// Each is `None` if the workload has never done better, or has done better for long enough.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Outages {
+    /// It has had no ready pod.
+    pub(super) of_all: Option<Outage>,
+    /// It has had fewer than it wants.
+    pub(super) of_some: Option<Outage>,
 }
 
 /// Follows the changes of a workload back in time.
-#[derive(Default)]
 struct OutageSearch {
-    /// The end of the earliest time with a ready pod so far.
+    /// The least readiness that is no outage.
+    enough: PodReadiness,
+    /// How long it has to last to end one.
+    stable: SignedDuration,
+    now: Timestamp,
+    /// The end of the earliest time with enough so far.
     since: Option<Timestamp>,
+    until: Option<Timestamp>,
     /// Whether the version after the last visited change is in that time.
     is_inside: bool,
+    is_decided: bool,
 }
 
-/// `None` if the workload has not been available.
-pub(super) fn down_since(
-    history: &mut BudgetedHistory,
-    key: &Key,
-    workload: &UntypedObject,
-) -> Option<Timestamp> {
-    let UntypedObject { metadata, status, .. } = workload;
-    let mut outage = OutageSearch::default();
-    let mut is_decided = false;
-    let mut changes = 0;
-    let mut reached = None;
+impl Outage {
+    pub(super) fn length(self) -> SignedDuration {
+        self.until.duration_since(self.since)
+    }
+}
 
-    let walked = history.versions(key, &mut |record, older| {
-        let before = PodReadiness::of(&older["spec"], &older["status"]);
-        is_decided = outage.visit(time_of(record), before).is_break();
-        reached = Some(time_of(record));
-        changes += 1;
+impl Outages {
+    /// Pods that are ready for less than `stable` do not end an outage.
+    pub(super) fn read(
+        history: &mut BudgetedHistory,
+        workload: &Workload,
+        stable: SignedDuration,
+        now: Timestamp,
+    ) -> Self {
+        let UntypedObject { metadata, status, .. } = &workload.object;
+        let present = workload.readiness();
 
-        if is_decided || changes == CHANGES_MAX {
-            ControlFlow::Break(())
-        } else {
-            ControlFlow::Continue(())
+        if present == PodReadiness::Unwanted {
+            return Self::default();
         }
-    });
 
-    if is_decided || outage.since.is_some() {
-        return outage.since;
+        let mut of_all = OutageSearch::new(PodReadiness::SomeReady, present, stable, now);
+        let mut of_some = OutageSearch::new(PodReadiness::AllReady, present, stable, now);
+        let mut changes = 0;
+        let mut reached = None;
+
+        let walked = history.versions(&workload.key(), &mut |record, older| {
+            let before = PodReadiness::of(&older["spec"], &older["status"]);
+            of_all.visit(time_of(record), before);
+            of_some.visit(time_of(record), before);
+            reached = Some(time_of(record));
+            changes += 1;
+
+            if (of_all.is_decided && of_some.is_decided) || changes == CHANGES_MAX {
+                ControlFlow::Break(())
+            } else {
+                ControlFlow::Continue(())
+            }
+        });
+
+        // The beginning of an outage that has lasted for as long as the history was read.
+        let earliest = match walked {
+            Ok(()) if changes < CHANGES_MAX => Some(history.beginning()),
+            _ => reached,
+        };
+
+        // Only a Deployment shows that it never was available.
+        let changed = time(&condition(status, "Available")["lastTransitionTime"]);
+        let was_never_up =
+            changed.is_some_and(|changed| !has_lasted(metadata.creation_timestamp, STABLE, changed));
+        let mut went_down = None;
+
+        if workload.is_down() && !was_never_up {
+            went_down = changed
+                .into_iter()
+                .chain(earliest)
+                .min()
+                .or(metadata.creation_timestamp);
+        }
+
+        Self {
+            of_all: of_all.outage(went_down),
+            of_some: of_some.outage(earliest),
+        }
     }
-
-    // It has been down for as long as its history was read. Only a Deployment shows that it never was available.
-    let earliest = match walked {
-        Ok(()) if changes < CHANGES_MAX => Some(history.beginning()),
-        _ => reached,
-    };
-
-    let changed = time(&condition(status, "Available")["lastTransitionTime"]);
-    let was_never_up =
-        changed.is_some_and(|changed| !has_lasted(metadata.creation_timestamp, STABLE, changed));
-
-    if was_never_up {
-        return None;
-    }
-
-    changed
-        .into_iter()
-        .chain(earliest)
-        .min()
-        .or(metadata.creation_timestamp)
 }
 
 impl PodReadiness {
@@ -91,41 +131,75 @@ impl PodReadiness {
             .as_u64()
             .or(status["desiredNumberScheduled"].as_u64());
 
-        match (
-            wanted.unwrap_or(0),
-            status["readyReplicas"]
-                .as_u64()
-                .or(status["numberReady"].as_u64())
-                .unwrap_or(0),
-        ) {
+        let ready = status["readyReplicas"]
+            .as_u64()
+            .or(status["numberReady"].as_u64());
+
+        match (wanted.unwrap_or(0), ready.unwrap_or(0)) {
             (0, _) => Self::Unwanted,
             (_, 0) => Self::NoneReady,
-            _ => Self::Ready,
+            (wanted, ready) if ready < wanted => Self::SomeReady,
+            _ => Self::AllReady,
         }
     }
 }
 
 impl OutageSearch {
-    /// Takes a change with the state before it. Breaks when earlier changes do not matter.
-    fn visit(&mut self, time: Timestamp, before: PodReadiness) -> ControlFlow<()> {
-        let was_stable = self.is_inside && self.since.is_some_and(|end| end.duration_since(time) >= STABLE);
+    fn new(enough: PodReadiness, present: PodReadiness, stable: SignedDuration, now: Timestamp) -> Self {
+        let is_inside = present >= enough;
 
-        if was_stable || before == PodReadiness::Unwanted {
-            return ControlFlow::Break(());
+        Self {
+            enough,
+            stable,
+            now,
+            since: is_inside.then_some(now),
+            until: (!is_inside).then_some(now),
+            is_inside,
+            is_decided: false,
+        }
+    }
+
+    /// Takes a change with the state before it.
+    fn visit(&mut self, time: Timestamp, before: PodReadiness) {
+        let was_stable = self.is_inside
+            && self
+                .since
+                .is_some_and(|end| end.duration_since(time) >= self.stable);
+        self.is_decided |= was_stable || before == PodReadiness::Unwanted;
+
+        if self.is_decided {
+            return;
         }
 
-        if before == PodReadiness::Ready && !self.is_inside {
+        let was_enough = before >= self.enough;
+
+        if !was_enough {
+            self.until.get_or_insert(time);
+        } else if !self.is_inside {
             self.since = Some(time);
         }
 
-        self.is_inside = before == PodReadiness::Ready;
-        ControlFlow::Continue(())
+        self.is_inside = was_enough;
+    }
+
+    /// `unseen` is its beginning if the changes that were read do not show it.
+    fn outage(&self, unseen: Option<Timestamp>) -> Option<Outage> {
+        let since = match self.since {
+            Some(since) if since != self.now => since,
+            _ if self.is_decided => return None,
+            _ => unseen?,
+        };
+
+        Some(Outage {
+            since,
+            until: self.until?,
+        })
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::PodReadiness::{NoneReady, Ready, Unwanted};
+    use super::PodReadiness::{AllReady as Ready, NoneReady, SomeReady, Unwanted};
     use super::*;
 
     #[test]
@@ -177,14 +251,34 @@ mod tests {
         ];
 
         for (changes, expected) in cases {
-            let mut outage = OutageSearch::default();
-
-            let visit = |(second, before): &(i64, PodReadiness)| {
-                outage.visit(Timestamp::constant(*second, 0), *before)
-            };
-
-            assert!(changes.iter().rev().try_for_each(visit).is_break());
-            assert_eq!(outage.since.map(Timestamp::as_second), expected, "{changes:?}");
+            let outage = search(SomeReady, NoneReady, changes);
+            assert_eq!(outage.map(|(since, _)| since), expected, "{changes:?}");
         }
+    }
+
+    #[test]
+    fn an_outage_has_ended_only_after_a_stable_time() {
+        let until = |recovered| [(0, Unwanted), (5, NoneReady), (90, Ready), (recovered, SomeReady)];
+
+        assert_eq!(search(Ready, Ready, &until(980)), Some((90, 980)));
+        assert_eq!(search(Ready, Ready, &until(970)), None);
+        assert_eq!(search(SomeReady, Ready, &until(980)), None);
+    }
+
+    /// The beginning and the end of the outage at second 1000.
+    fn search(
+        enough: PodReadiness,
+        present: PodReadiness,
+        changes: &[(i64, PodReadiness)],
+    ) -> Option<(i64, i64)> {
+        let mut search = OutageSearch::new(enough, present, STABLE, Timestamp::constant(1000, 0));
+
+        for (second, before) in changes.iter().rev() {
+            search.visit(Timestamp::constant(*second, 0), *before);
+        }
+
+        assert!(search.is_decided);
+        let outage = search.outage(None)?;
+        Some((outage.since.as_second(), outage.until.as_second()))
     }
 }

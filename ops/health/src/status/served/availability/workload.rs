@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use controller_runtime::ResourceType;
+use controller_runtime::{ObjectMetadata, ResourceType};
+use jiff::SignedDuration;
 use netproxy::views::UntypedObject;
 use raft_store::Key;
 
@@ -13,22 +14,33 @@ use super::outage::PodReadiness;
 
 pub(super) const DEPLOYMENT: &str = "deployment";
 pub(super) const STATEFUL_SET: &str = "statefulset";
+pub(super) const TEMPLATE_HASH: &str = "pod-template-hash";
+const REVISION_HASH: &str = "controller-revision-hash";
+
+/// For the kinds without a deadline of their own. It is the default of a Deployment.
+const ROLLOUT_DEADLINE: SignedDuration = SignedDuration::from_mins(10);
 
 pub(super) static KINDS: [WorkloadKind; 3] = [
     WorkloadKind {
         name: DEPLOYMENT,
         resource: ResourceType::namespaced("apps", "v1", "deployments", "Deployment"),
         keep: |object| kept(object, is_deployment_rolling),
+        is_rolling: is_deployment_rolling,
+        template_label: TEMPLATE_HASH,
     },
     WorkloadKind {
         name: STATEFUL_SET,
         resource: ResourceType::namespaced("apps", "v1", "statefulsets", "StatefulSet"),
         keep: |object| kept(object, is_stateful_set_rolling),
+        is_rolling: is_stateful_set_rolling,
+        template_label: REVISION_HASH,
     },
     WorkloadKind {
         name: "daemonset",
         resource: ResourceType::namespaced("apps", "v1", "daemonsets", "DaemonSet"),
         keep: |object| kept(object, is_daemon_set_rolling),
+        is_rolling: is_daemon_set_rolling,
+        template_label: "pod-template-generation",
     },
 ];
 
@@ -36,14 +48,19 @@ pub(super) struct WorkloadKind {
     /// Its singular name in kubectl.
     pub(super) name: &'static str,
     pub(super) resource: ResourceType,
-    /// Returns a workload that has no ready pod, or is in a rollout.
+    /// Returns a workload that lacks a ready pod, or is in a rollout.
     pub(super) keep: fn(UntypedObject) -> Option<UntypedObject>,
+    is_rolling: fn(&UntypedObject) -> bool,
+    /// The label that tells the pods of different templates apart.
+    template_label: &'static str,
 }
 
 pub(super) struct Workload {
     pub(super) kind: &'static WorkloadKind,
     pub(super) subject: String,
     pub(super) object: UntypedObject,
+    /// The value of that label for its present template. A Deployment does not have it itself.
+    pub(super) template_id: Option<String>,
 }
 
 /// The pods of a namespace by the kind and the name of their workload.
@@ -52,8 +69,8 @@ pub(super) struct PodsByOwner(BTreeMap<(String, String), Vec<WorkloadPod>>);
 fn kept(object: UntypedObject, is_rolling: fn(&UntypedObject) -> bool) -> Option<UntypedObject> {
     let needs_attention = match PodReadiness::of(&object.spec, &object.status) {
         PodReadiness::Unwanted => false,
-        PodReadiness::NoneReady => true,
-        PodReadiness::Ready => is_rolling(&object),
+        PodReadiness::NoneReady | PodReadiness::SomeReady => true,
+        PodReadiness::AllReady => is_rolling(&object),
     };
 
     (needs_attention && !object.metadata.deleting()).then_some(object)
@@ -82,10 +99,37 @@ fn count(object: &UntypedObject, field: &str) -> u64 {
     object.status[field].as_u64().unwrap_or(0)
 }
 
+/// The kind and the name of the workload of a pod.
+fn owner(pod: &ObjectMetadata) -> Option<(String, String)> {
+    let owner = pod.controller()?;
+
+    // The name of a ReplicaSet is that of its Deployment with the hash of the template.
+    let deployment = pod
+        .labels
+        .get(TEMPLATE_HASH)
+        .and_then(|hash| owner.name.strip_suffix(hash.as_str())?.strip_suffix('-'));
+
+    Some(match deployment {
+        Some(name) => (DEPLOYMENT.to_owned(), name.to_owned()),
+        None => (owner.kind.to_lowercase(), owner.name.clone()),
+    })
+}
+
 impl Workload {
     pub(super) fn new(kind: &'static WorkloadKind, object: UntypedObject) -> Self {
+        let template_id = match kind.name {
+            DEPLOYMENT => None,
+            STATEFUL_SET => object.status["updateRevision"].as_str().map(str::to_owned),
+            _ => object
+                .metadata
+                .annotations
+                .get("deprecated.daemonset.template.generation")
+                .cloned(),
+        };
+
         Self {
             kind,
+            template_id,
             subject: FindingObject::new(kind.name, &object.metadata).subject(),
             object,
         }
@@ -104,8 +148,32 @@ impl Workload {
         Key::new(resource, self.namespace(), &*self.object.metadata.name)
     }
 
+    pub(super) fn readiness(&self) -> PodReadiness {
+        PodReadiness::of(&self.object.spec, &self.object.status)
+    }
+
     pub(super) fn is_down(&self) -> bool {
-        PodReadiness::of(&self.object.spec, &self.object.status) == PodReadiness::NoneReady
+        self.readiness() == PodReadiness::NoneReady
+    }
+
+    pub(super) fn is_rolling(&self) -> bool {
+        (self.kind.is_rolling)(&self.object)
+    }
+
+    /// Whether a pod has the present template, as far as that is known.
+    pub(super) fn is_current(&self, pod: &WorkloadPod) -> bool {
+        let own = pod.metadata.labels.get(self.kind.template_label);
+        self.template_id.as_ref().is_none_or(|wanted| own == Some(wanted))
+    }
+
+    pub(super) fn has_created(&self, pod: &ObjectMetadata) -> bool {
+        owner(pod).is_some_and(|(kind, name)| kind == self.kind.name && name == self.object.metadata.name)
+    }
+
+    /// How long a new pod may take. The controller of a Deployment begins anew whenever an old pod becomes ready.
+    pub(super) fn deadline(&self) -> SignedDuration {
+        let seconds = self.object.spec["progressDeadlineSeconds"].as_i64();
+        seconds.map_or(ROLLOUT_DEADLINE, SignedDuration::from_secs)
     }
 
     pub(super) fn has_missed_deadline(&self) -> bool {
@@ -140,7 +208,7 @@ impl Workload {
         let revisions = pod
             .metadata
             .labels
-            .get("controller-revision-hash")
+            .get(REVISION_HASH)
             .zip(status[wanted].as_str());
 
         self.is_observed() && !pod.metadata.deleting() && revisions.is_some_and(|(own, wanted)| own != wanted)
@@ -157,23 +225,9 @@ impl PodsByOwner {
         let mut by_owner = BTreeMap::<_, Vec<_>>::new();
 
         for pod in pods {
-            let Some(owner) = pod.metadata.controller() else {
-                continue;
-            };
-
-            // The name of a ReplicaSet is that of its Deployment with the hash of the template.
-            let deployment = pod
-                .metadata
-                .labels
-                .get("pod-template-hash")
-                .and_then(|hash| owner.name.strip_suffix(hash.as_str())?.strip_suffix('-'));
-
-            let workload = match deployment {
-                Some(name) => (DEPLOYMENT.to_owned(), name.to_owned()),
-                None => (owner.kind.to_lowercase(), owner.name.clone()),
-            };
-
-            by_owner.entry(workload).or_default().push(pod);
+            if let Some(workload) = owner(&pod.metadata) {
+                by_owner.entry(workload).or_default().push(pod);
+            }
         }
 
         Self(by_owner)

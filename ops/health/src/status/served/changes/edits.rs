@@ -12,13 +12,15 @@ use super::super::past::time_of;
 use super::super::symptoms::Symptom;
 use super::fields::{FieldChange, differences};
 use super::fit::{Fit, ObjectRole};
+use super::keeper::Keeper;
+use super::pod_source;
 use super::uses::{CLAIMS, CONFIG_MAPS, SECRETS};
 
 /// The newest edits of one object that are looked at.
 const EDITS_MAX: usize = 20;
 /// The characters of a digest that are shown, with `sha256:`.
 const DIGEST_CHARS: usize = 19;
-const POD_SECURITY: &str = "pod-security.kubernetes.io/enforce";
+pub(super) const POD_SECURITY: &str = "pod-security.kubernetes.io/enforce";
 
 /// A change of what an object means to pods. A deletion and the next creation are one update.
 #[derive(Clone)]
@@ -30,6 +32,8 @@ pub(super) struct ObjectEdit {
     pub(super) first: HistoryRecord,
     /// The Helm release that the object belonged to at that write.
     pub(super) release: Option<String>,
+    /// The program that has made one of these writes, and would make it again.
+    pub(super) keeper: Option<Keeper>,
     /// The user who has pushed an image. The server writes the record, so the history has only its name.
     pub(super) pushed_by: Option<String>,
     /// The fields that still differ from their earlier values.
@@ -58,6 +62,8 @@ pub(super) struct FailureTimes {
     pub(super) onset: Timestamp,
     /// Pods have worked that started with the edits before this revision.
     pub(super) proven: Revision,
+    /// The end of the last time in which all pods worked.
+    pub(super) worked_until: Option<Timestamp>,
 }
 
 /// An edit that is still in effect.
@@ -68,6 +74,32 @@ pub(super) struct JudgedEdit {
     pub(super) fit: Fit,
     /// Whether the object exists, perhaps only until its deletion ends.
     pub(super) exists: bool,
+}
+
+impl ObjectEdit {
+    pub(super) fn new(kind: ChangeKind, record: &HistoryRecord, older: &Value, newer: &Value) -> Self {
+        let marked = if newer.is_null() { older } else { newer };
+
+        Self {
+            kind,
+            record: record.clone(),
+            first: record.clone(),
+            release: release(newer).or_else(|| release(older)),
+            keeper: record
+                .origin
+                .as_deref()
+                .and_then(|origin| Keeper::of(marked, origin)),
+            pushed_by: image(newer).map(|image| image.pushed_by),
+            fields: Vec::new(),
+            is_overwritten: false,
+        }
+    }
+
+    /// An autoscaler would only scale the workload again.
+    fn is_of_autoscaler(&self) -> bool {
+        let origin = self.record.origin.as_deref();
+        origin.is_some_and(|origin| origin.user.starts_with("system:") && origin.request.ends_with("scale"))
+    }
 }
 
 impl EditLog {
@@ -82,9 +114,9 @@ impl EditLog {
         }
     }
 
-    /// Whether the next change, which replaced this version, has changed the template of pods.
-    pub(super) fn changes_template(&self, older: &Value) -> bool {
-        older["spec"]["template"] != self.newer["spec"]["template"]
+    /// Whether the next change, which replaced this version, has changed a field of a workload.
+    pub(super) fn changes(&self, field: &str, older: &Value) -> bool {
+        pod_source(older)[field] != pod_source(&self.newer)[field]
     }
 
     /// Takes a change with the version before it. Breaks when it has enough.
@@ -112,25 +144,17 @@ impl EditLog {
                 next.first = record.clone();
 
                 if next.kind == ChangeKind::Deleted {
-                    next.record = record.clone();
+                    *next = ObjectEdit::new(ChangeKind::Deleted, record, older, &newer);
                 }
             }
             (ChangeKind::Updated, _) if !begins_deletion && contents[0] == contents[1] => {}
             (kind, _) => {
-                let edit = ObjectEdit {
-                    kind: if begins_deletion {
-                        ChangeKind::Deleted
-                    } else {
-                        kind
-                    },
-                    record: record.clone(),
-                    first: record.clone(),
-                    release: release(&newer).or_else(|| release(older)),
-                    pushed_by: image(&newer).map(|image| image.pushed_by),
-                    fields: Vec::new(),
-                    is_overwritten: false,
+                let kind = if begins_deletion {
+                    ChangeKind::Deleted
+                } else {
+                    kind
                 };
-
+                let edit = ObjectEdit::new(kind, record, older, &newer);
                 self.edits.push((edit, contents));
             }
         }
@@ -159,7 +183,21 @@ impl EditLog {
             let time = time_of(&edit.record);
             let is_late = time > times.onset;
             let of_object = self.role.fit_of_object(&self.name, symptom);
-            let fit_of = |field: &FieldChange| self.role.fit_of_field(&self.name, field, symptom);
+
+            // More replicas are at fault only if all was well until then.
+            let has_overloaded = Some(time) == times.worked_until && !original.is_of_autoscaler();
+
+            let fit_of = |field: &FieldChange| match self.role {
+                ObjectRole::Workload
+                    if has_overloaded
+                        && field.path == ["replicas"]
+                        && field.is_raised()
+                        && symptom.is_of_capacity() =>
+                {
+                    Some(Fit::Likely)
+                }
+                _ => self.role.fit_of_field(&self.name, field, symptom),
+            };
 
             let (fit, is_repair) = match edit.kind {
                 ChangeKind::Created if self.role.restricts() => (exists.then_some(of_object), false),
@@ -183,13 +221,16 @@ impl EditLog {
                     if let Some(best) = kept.first() {
                         edit.is_overwritten = has_path(&differences(after, &present), best);
 
-                        // After two wrong values in a row, the undo returns to the one that has worked.
+                        // After two wrong values or templates in a row, the undo returns to the one that has worked.
                         let unproven = earlier.iter().find(|(old, field)| {
-                            field.path == best.path && old.record.revision > times.proven
+                            let is_of_template =
+                                times.worked_until.is_some() && field.is_of_pod() && best.is_of_pod();
+                            (field.path == best.path || is_of_template) && old.record.revision > times.proven
                         });
 
                         if let Some((old, _)) = unproven {
                             edit.first = old.first.clone();
+                            edit.keeper = edit.keeper.take().or_else(|| old.keeper.clone());
                         }
                     }
 
@@ -232,7 +273,7 @@ impl EditLog {
             }
             "serviceaccounts" => json!({"imagePullSecrets": object["imagePullSecrets"]}),
             "namespaces" => json!({POD_SECURITY: object["metadata"]["labels"][POD_SECURITY]}),
-            _ => object["spec"].clone(),
+            _ => pod_source(object).clone(),
         }
     }
 }

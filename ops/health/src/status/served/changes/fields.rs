@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use json_tree::Value;
+use values::quantity::Quantity;
 
 /// The fields of one change that are compared with the symptom.
 const FIELDS_MAX: usize = 50;
@@ -91,6 +92,12 @@ impl FieldChange {
 
     pub(super) fn last(&self) -> &str {
         self.path.last().map_or("", String::as_str)
+    }
+
+    /// Whether a number or a quantity has grown, or has been set.
+    pub(super) fn is_raised(&self) -> bool {
+        let [from, to] = [&self.from, &self.to].map(|value| Quantity::from_tree(value.as_ref()?).ok());
+        to > from
     }
 
     /// `image web:1 → web:2`

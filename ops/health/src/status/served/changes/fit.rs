@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use json_tree::Value;
 
 use super::super::symptoms::{Symptom, SymptomKind};
+use super::edits::POD_SECURITY;
 use super::fields::FieldChange;
 
 const OF_PULLS: [&str; 4] = [
@@ -93,6 +94,8 @@ pub(super) enum ObjectRole {
     Outbound,
     /// A quota or a policy for the creation of pods.
     Admission,
+    /// An object whose [breaking change](super::breaking) is known.
+    Reference,
 }
 
 impl ObjectRole {
@@ -114,7 +117,7 @@ impl ObjectRole {
             {
                 Fit::Named
             }
-            (Self::Admission, SymptomKind::Refused) => Fit::Possible,
+            (Self::Admission, SymptomKind::Refused) if !symptom.is_of_quota() => Fit::Possible,
             (Self::Credential | Self::Admission, _) => Fit::Weak,
             _ if symptom.is_of_program() => Fit::Likely,
             _ => Fit::Weak,
@@ -125,6 +128,26 @@ impl ObjectRole {
     pub(super) fn fit_of_field(&self, name: &str, field: &FieldChange, symptom: &Symptom) -> Option<Fit> {
         Some(match self {
             Self::Workload if field.is_of_pod() => of_pod_field(field, symptom),
+            Self::Workload
+                if field.path == ["activeDeadlineSeconds"] && symptom.mentions("DeadlineExceeded") =>
+            {
+                Fit::Named
+            }
+            Self::Admission if field.last() == POD_SECURITY => {
+                if names_value(field, symptom) {
+                    Fit::Named
+                } else {
+                    Fit::Weak
+                }
+            }
+            // A quota that was raised or lifted refuses no further pod.
+            Self::Admission
+                if field.is_within(&["hard"])
+                    && field.from.is_some()
+                    && (field.is_raised() || field.to.is_none()) =>
+            {
+                Fit::Weak
+            }
             Self::Settings(Some(keys)) if !keys.contains(field.last()) => return None,
             // The cluster binds a claim.
             Self::Claim if field.last() == "volumeName" && field.from.is_none() => return None,
@@ -145,6 +168,13 @@ impl ObjectRole {
 }
 
 fn of_pod_field(field: &FieldChange, symptom: &Symptom) -> Fit {
+    // A full quota blocks any rollout, however harmless its change is.
+    if symptom.is_of_quota() {
+        let takes_more =
+            field.is_within(&["resources"]) && field.is_raised() && symptom.mentions(field.last());
+        return if takes_more { Fit::Named } else { Fit::Weak };
+    }
+
     let related: &[&str] = match symptom.kind {
         SymptomKind::Starting => return Fit::Weak,
         SymptomKind::Crash | SymptomKind::OutOfMemory | SymptomKind::Unready => {
@@ -164,8 +194,8 @@ fn of_pod_field(field: &FieldChange, symptom: &Symptom) -> Fit {
     match (field.is_within(related), is_named) {
         (true, true) => Fit::Named,
         (true, false) => Fit::Likely,
-        // An admission policy can read any field.
-        (false, _) if symptom.kind == SymptomKind::Refused => Fit::Possible,
+        // An admission policy or a webhook can read any field.
+        (false, _) if symptom.kind == SymptomKind::Refused && symptom.mentions("denied") => Fit::Possible,
         (false, _) => Fit::Weak,
     }
 }
@@ -214,7 +244,8 @@ mod tests {
 
     #[test]
     fn a_field_of_the_pod_fits_only_some_symptoms() {
-        use SymptomKind::{Crash, ImagePull, OutOfMemory, Starting, Unready, Unschedulable};
+        use SymptomKind::{Crash, ImagePull, OutOfMemory, Refused, Starting, Unready, Unschedulable};
+        let quota = "exceeded quota: team, requested: requests.cpu=2";
 
         for (kind, evidence, path, value, expected) in [
             (ImagePull, "db:1.5", "image", "db:1.5", Fit::Named),
@@ -241,13 +272,24 @@ mod tests {
             (Crash, "", "readinessProbe httpGet path", "/a", Fit::Weak),
             (Unready, "", "readinessProbe httpGet path", "/a", Fit::Named),
             (Starting, "", "image", "db:1.5", Fit::Weak),
+            (Refused, quota, "image", "db:1.5", Fit::Weak),
+            (Refused, quota, "resources requests cpu", "2", Fit::Named),
+            (Refused, quota, "resources requests cpu", "500m", Fit::Weak),
+            (Refused, quota, "resources requests memory", "2Gi", Fit::Weak),
+            (
+                Refused,
+                "policy 'tags' denied request",
+                "image",
+                "db:1.5",
+                Fit::Possible,
+            ),
         ] {
             let field = FieldChange {
                 path: format!("template spec containers [db] {path}")
                     .split(' ')
                     .map(str::to_owned)
                     .collect(),
-                from: Some(json!("old")),
+                from: Some(json!("1")),
                 to: Some(json!(value)),
             };
 

@@ -55,7 +55,21 @@ pub(super) fn described(
         client: short(client),
         change: verb(judged.edit.kind).to_owned(),
         undo: undo(judged, before, now).map(String::from),
+        managed_by: judged.edit.keeper.as_ref().map(|keeper| keeper.to_string()),
         repair: None,
+    }
+}
+
+/// How a change is taken back for good.
+pub(super) fn advice(change: &PrecedingChange) -> Option<String> {
+    match (&change.managed_by, &change.undo) {
+        (None, undo) => undo.clone(),
+        (Some(keeper), None) => Some(format!(
+            "undo the change in {keeper}, because a revert would not last"
+        )),
+        (Some(keeper), Some(undo)) => Some(format!(
+            "undo the change in {keeper}, but first bring the data back: {undo}"
+        )),
     }
 }
 
@@ -72,6 +86,7 @@ fn what(JudgedEdit { edit, role, name, .. }: &JudgedEdit, resource: &str) -> Str
 
     let kind = match plural.strip_suffix("ies") {
         Some(stem) => format!("{stem}y"),
+        None if plural.ends_with("sses") => plural.trim_end_matches("es").to_owned(),
         None => plural.trim_end_matches('s').to_owned(),
     };
 
@@ -116,7 +131,7 @@ fn undo(judged: &JudgedEdit, before: Revision, now: &View) -> Option<CommandLine
         ChangeKind::Deleted if judged.exists => None,
         // Helm would create an empty claim, and a claim can neither shrink nor get another volume.
         ChangeKind::Deleted if &*key.resource == CLAIMS => Some(command_line!("kontiki undelete {}", object)),
-        _ if &*key.resource == CLAIMS => None,
+        _ if &*key.resource == CLAIMS || edit.keeper.is_some() => None,
         kind => helm_rollback(edit, now).or(Some(match kind {
             ChangeKind::Created => command_line!("kubectl delete {}", object),
             ChangeKind::Updated => command_line!("kontiki revert {} --to rev:{}", object, before.0),
