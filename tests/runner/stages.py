@@ -284,6 +284,12 @@ NODES = Stage(
             ],
         ),
         Part(
+            'diagnosis',
+            shows='the advice for over 50 failures among noise, and no warning in an hour of ordinary work',
+            takes=patterns('tests::nodes scenarios::noise_'),
+            steps=[node_tests('scenarios::status_names_each scenarios::noise_ --nocapture', KONTIKI_FULL='1')],
+        ),
+        Part(
             'way-back',
             shows='30 seeds of an operator who changes, deletes and restores an application, also during mishaps',
             takes=patterns('tests::nodes scenarios::random_operators'),

@@ -277,7 +277,14 @@ fn status_names_what_is_no_longer_served_until_it_is_repaired() -> Result<()> {
 
 #[test]
 fn status_names_each_bad_change_first_and_its_command_repairs_it() -> Result<()> {
-    play("changes", 0)
+    let is_full = std::env::var_os("KONTIKI_FULL").is_some_and(|value| !value.is_empty());
+    play_in("ipv4", "changes", (if is_full { 3 } else { 1 }, 0))
+}
+
+/// Only `./x test diagnosis` runs it.
+#[test]
+fn noise_of_healthy_applications_raises_no_warning() -> Result<()> {
+    play_in("ipv4", "noise", (3, 0))
 }
 
 /// Only `./x test incidents` runs it.
