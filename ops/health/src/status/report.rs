@@ -24,7 +24,7 @@ use super::error::FactError;
 use super::facts::{ApiFacts, ClusterFacts, ClusterStatus};
 use super::finding::HealthFinding;
 use super::own::{CONTACT_MAX, ServerChecks, ServerFacts, ServerParts};
-use super::served::{CheckAccess, CheckContext, ObjectInspector, inspect_namespace};
+use super::served::{CheckAccess, CheckContext, ObjectInspector};
 use super::servers::{MemberFacts, wrong_clocks};
 use super::summary::ServerSummary;
 use super::{content, metrics};
@@ -405,7 +405,11 @@ impl apiserver::EmbeddingProgram for HealthReporter {
         let client = own.unwrap_or_else(|| kontiki_cluster::client::unfenced(client));
 
         Box::pin(async move {
-            let findings = inspect_namespace(self.access(&client), self.circumstances(), &reader).await;
+            let access = self.access(&client);
+            let inspector = &self.0.inspector;
+            let findings = inspector
+                .inspect_namespace(access, self.circumstances(), &reader)
+                .await;
 
             json!({"namespace": reader.namespace, "health": ClusterHealth::of(&findings), "findings": findings})
         })

@@ -53,8 +53,7 @@ use serde::{Deserialize, Serialize};
 use super::finding::HealthFinding;
 use super::planned::PlannedWork;
 use budget::UnreadObjects;
-use memory::VersionMemory;
-pub(super) use namespace::inspect_namespace;
+use memory::{NamespaceMemories, VersionMemory};
 use outcome::{CheckOutput, VolumeBackupCoverage, capped, incomplete, named};
 pub use outcome::{UnhealthyObject, age};
 use reach::AgentProbes;
@@ -125,6 +124,7 @@ pub struct ObjectInspector {
     runs: Arc<Mutex<BTreeMap<&'static str, CheckRuns>>>,
     probes: Arc<AgentProbes>,
     memory: Arc<VersionMemory>,
+    of_namespaces: Arc<NamespaceMemories>,
 }
 
 /// What the checks have found.

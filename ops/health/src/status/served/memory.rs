@@ -3,9 +3,13 @@
 use std::any::Any;
 use std::collections::{BTreeMap, HashMap};
 use std::hash::{BuildHasher as _, RandomState};
+use std::sync::Arc;
 
 use parking_lot::Mutex;
 use raft_store::Entry;
+
+/// The namespaces whose own status has a memory. Beyond that, all begin anew, which also forgets the deleted ones.
+const NAMESPACES_MAX: usize = 256;
 
 /// Identifies a version of an object.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
@@ -17,6 +21,22 @@ pub(super) struct VersionMemory {
     hasher: RandomState,
     /// Each value is a map from [`VersionId`] to the results for one purpose.
     results: Mutex<BTreeMap<String, Box<dyn Any + Send>>>,
+}
+
+/// The status of a namespace has a memory of its own, because its checks would drop the results for all others.
+#[derive(Default)]
+pub(super) struct NamespaceMemories(Mutex<BTreeMap<String, Arc<VersionMemory>>>);
+
+impl NamespaceMemories {
+    pub(super) fn of(&self, namespace: &str) -> Arc<VersionMemory> {
+        let mut all = self.0.lock();
+
+        if all.len() == NAMESPACES_MAX && !all.contains_key(namespace) {
+            all.clear();
+        }
+
+        all.entry(namespace.to_owned()).or_default().clone()
+    }
 }
 
 impl VersionMemory {

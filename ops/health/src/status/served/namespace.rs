@@ -3,8 +3,6 @@
 //! A pipeline asks right after its change, and takes `healthy` for a success. So this is stricter than the status of the cluster:
 //! a pod that does not run degrades the namespace, and its health is unknown while a rollout or a grace period lasts.
 
-use std::sync::Arc;
-
 use apiserver::NamespaceReader;
 use controller_runtime::panics::contained;
 use futures::FutureExt as _;
@@ -12,7 +10,7 @@ use futures::future::join_all;
 use jiff::SignedDuration;
 
 use super::sources::{CheckAccess, CheckContext, CheckError, CheckSources};
-use super::{NAMESPACE_CHECKS, ObjectCheck, WAIT_MAX, merged, progress};
+use super::{NAMESPACE_CHECKS, ObjectCheck, ObjectInspector, WAIT_MAX, merged, progress};
 use crate::status::catalog::{ClusterHealth, FindingName};
 use crate::status::finding::{self, HealthFinding};
 use crate::status::incidents;
@@ -42,28 +40,32 @@ const FAILURES: &[FindingName] = &[
 
 const PROGRESS_CHECKS: &[(&str, ObjectCheck)] = &[("rollouts", |sources| progress::check(sources).boxed())];
 
-/// The findings of a namespace, the worst incident first.
-pub(in crate::status) async fn inspect_namespace(
-    access: CheckAccess,
-    circumstances: CheckContext,
-    reader: &NamespaceReader,
-) -> Vec<HealthFinding> {
-    let mut sources = CheckSources::new(access, Arc::default(), circumstances);
-    sources.reader = Some(reader.clone());
+impl ObjectInspector {
+    /// The findings of a namespace, the worst incident first.
+    pub(in crate::status) async fn inspect_namespace(
+        &self,
+        access: CheckAccess,
+        circumstances: CheckContext,
+        reader: &NamespaceReader,
+    ) -> Vec<HealthFinding> {
+        let memory = self.of_namespaces.of(&reader.namespace);
+        let mut sources = CheckSources::new(access, memory, circumstances);
+        sources.reader = Some(reader.clone());
 
-    let mut findings = run(NAMESPACE_CHECKS, &sources, &reader.namespace).await;
+        let mut findings = run(NAMESPACE_CHECKS, &sources, &reader.namespace).await;
 
-    if ClusterHealth::of(&findings) == ClusterHealth::Healthy {
-        findings.extend(run(PROGRESS_CHECKS, &sources, &reader.namespace).await);
+        if ClusterHealth::of(&findings) == ClusterHealth::Healthy {
+            findings.extend(run(PROGRESS_CHECKS, &sources, &reader.namespace).await);
+        }
+
+        if ClusterHealth::of(&findings) == ClusterHealth::Healthy {
+            sources.ahead = LOOK_AHEAD;
+            let coming = run(NAMESPACE_CHECKS, &sources, &reader.namespace).await;
+            findings.extend(coming.into_iter().filter_map(foreseen));
+        }
+
+        incidents::arranged(finding::merged(findings))
     }
-
-    if ClusterHealth::of(&findings) == ClusterHealth::Healthy {
-        sources.ahead = LOOK_AHEAD;
-        let coming = run(NAMESPACE_CHECKS, &sources, &reader.namespace).await;
-        findings.extend(coming.into_iter().filter_map(foreseen));
-    }
-
-    incidents::arranged(finding::merged(findings))
 }
 
 async fn run(
