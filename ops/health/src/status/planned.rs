@@ -33,7 +33,11 @@ const OF_RESTART: &[FindingName] = &[
 ];
 
 /// The findings about workloads whose pods may wait for a host.
-pub(super) const OF_WORKLOADS: &[&str] = &["WorkloadDown", "RolloutStalled", "ReplicasMissing"];
+const OF_WORKLOADS: &[FindingName] = &[
+    FindingName::WorkloadDown,
+    FindingName::RolloutStalled,
+    FindingName::ReplicasMissing,
+];
 
 /// The nodes on which work is under way, by name.
 #[derive(Debug, Default)]
@@ -83,14 +87,12 @@ impl PlannedWork {
     }
 
     fn explains_host(&self, finding: &HealthFinding, members: &[ListedMember]) -> bool {
-        let is_one_of = |names: &[FindingName]| names.iter().any(|name| finding.is(*name));
-
         let Some((kind @ ("node" | "server"), host)) = finding.subject.split_once('/') else {
             return false;
         };
 
         if self.unready.contains(host) {
-            return is_one_of(OF_ABSENCE) || is_one_of(OF_RESTART);
+            return is_one_of(finding, OF_ABSENCE) || is_one_of(finding, OF_RESTART);
         }
 
         // A node in another process stays Ready for as long as its server is down.
@@ -101,7 +103,7 @@ impl PlannedWork {
                     .is_some_and(|seconds| seconds < WORK_MAX.as_secs().unsigned_abs())
         });
 
-        self.drained.contains(host) && is_one_of(OF_ABSENCE) && (kind == "node" || has_just_left)
+        self.drained.contains(host) && is_one_of(finding, OF_ABSENCE) && (kind == "node" || has_just_left)
     }
 
     fn explains_pods(&self, finding: &HealthFinding, unscheduled: &BTreeSet<String>) -> bool {
@@ -116,9 +118,7 @@ impl PlannedWork {
         }
 
         // A bad change is reported also during the work.
-        if !OF_WORKLOADS.contains(&finding.name.as_str())
-            || finding.changes.iter().any(|change| change.repair.is_some())
-        {
+        if !is_of_workload(finding) || finding.changes.iter().any(|change| change.repair.is_some()) {
             return false;
         }
 
@@ -133,6 +133,14 @@ impl PlannedWork {
             .iter()
             .all(|node| self.unready.contains(*node) || self.returning.contains(*node) || is_restarted(node))
     }
+}
+
+pub(super) fn is_of_workload(finding: &HealthFinding) -> bool {
+    is_one_of(finding, OF_WORKLOADS)
+}
+
+fn is_one_of(finding: &HealthFinding, names: &[FindingName]) -> bool {
+    names.iter().any(|name| finding.is(*name))
 }
 
 #[cfg(test)]

@@ -14,7 +14,7 @@ use super::budget::ObjectReader;
 use super::past::{self, BudgetedHistory};
 use super::sources::{CheckError, CheckSources, condition, has_lasted, is_ready, time};
 use crate::status::finding::HealthFinding;
-use crate::status::planned::{OF_WORKLOADS, PlannedWork, WORK_MAX};
+use crate::status::planned::{PlannedWork, WORK_MAX, is_of_workload};
 
 /// The cordoned nodes that are examined, and the nodes whose history is.
 const NODES_MAX: usize = 100;
@@ -59,9 +59,7 @@ pub(super) async fn find(
         }
     }
 
-    let of_workloads = findings
-        .iter()
-        .filter(|finding| OF_WORKLOADS.contains(&finding.name.as_str()));
+    let of_workloads = findings.iter().filter(|finding| is_of_workload(finding));
 
     let used: BTreeSet<_> = of_workloads
         .flat_map(|finding| &finding.needs)
