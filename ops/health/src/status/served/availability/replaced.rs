@@ -50,8 +50,9 @@ pub(super) fn recently(
     let mut replaced = Vec::new();
 
     for (uid, key) in earlier {
-        let is_alive =
-            |pod: &Value| pod["metadata"]["uid"] == &*uid && pod["metadata"]["deletionTimestamp"].is_null();
+        let is_alive = |pod: &Value| {
+            pod["metadata"]["uid"].as_str() == Some(&uid) && pod["metadata"]["deletionTimestamp"].is_null()
+        };
 
         if replaced.len() == REPLACED_MAX || is_alive(&history.present(&key)?) {
             continue;
