@@ -14,9 +14,9 @@ use super::claims::VOLUMES;
 use super::outcome::{CheckOutput, FindingObject, GRACE, SHORT_GRACE, UnhealthyObject, quoted, word};
 use super::pressure::PodConstraints;
 use super::pulls::{OF_PULLS, failed_pull};
-use super::restarts::{CrashLoop, last_end};
+use super::restarts::{CrashLoop, containers, last_end};
 use super::sources::{CheckError, CheckSources, WarningEvent, condition, has_lasted, is_ready, said, time};
-use super::symptoms::{CREATING, STARTING, Symptom, containers};
+use super::symptoms::{CREATING, STARTING, Symptom};
 use crate::status::catalog::FindingName;
 use crate::status::finding::HealthFinding;
 

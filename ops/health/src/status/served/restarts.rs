@@ -4,9 +4,9 @@
 
 use jiff::{SignedDuration, Timestamp};
 use json_tree::Value;
+use netproxy::views::items;
 
 use super::sources::{condition, has_lasted, time};
-use super::symptoms::containers;
 
 /// A pod that crashes can be ready for a shorter time after each start.
 pub(super) const STABLE: SignedDuration = SignedDuration::from_secs(30);
@@ -43,6 +43,13 @@ impl<'a> CrashLoop<'a> {
                 .then_some(Self { container, probation })
         })
     }
+}
+
+/// The statuses of the containers in the status of a pod.
+pub(super) fn containers(status: &Value) -> impl Iterator<Item = &Value> {
+    items(&status["initContainerStatuses"])
+        .iter()
+        .chain(items(&status["containerStatuses"]))
 }
 
 /// How the last run of a container has ended.

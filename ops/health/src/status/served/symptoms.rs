@@ -2,10 +2,10 @@
 
 use api_objects::unschedulable::UnschedulableReason;
 use json_tree::Value;
-use netproxy::views::{items, text};
+use netproxy::views::text;
 
 use super::pulls::OF_PULLS;
-use super::restarts::{CrashLoop, last_end};
+use super::restarts::{CrashLoop, containers, last_end};
 use super::sources::{WarningEvent, condition};
 
 pub(super) const CREATING: &str = "ContainerCreating";
@@ -38,13 +38,6 @@ pub(super) struct Symptom {
     pub(super) kind: SymptomKind,
     /// What the cluster says about it. It is only searched, and never shown.
     evidence: String,
-}
-
-/// The statuses of the containers in the status of a pod.
-pub(super) fn containers(status: &Value) -> impl Iterator<Item = &Value> {
-    items(&status["initContainerStatuses"])
-        .iter()
-        .chain(items(&status["containerStatuses"]))
 }
 
 impl Symptom {

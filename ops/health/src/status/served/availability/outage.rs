@@ -6,26 +6,15 @@
 use std::ops::ControlFlow;
 
 use jiff::{SignedDuration, Timestamp};
-use json_tree::Value;
 use netproxy::views::UntypedObject;
 
 use super::super::past::{BudgetedHistory, time_of};
 use super::super::restarts::STABLE;
 use super::super::sources::{condition, has_lasted, time};
-use super::workload::Workload;
+use super::workload::{PodReadiness, Workload};
 
 /// The changes of one workload that are read.
 const CHANGES_MAX: usize = 200;
-
-/// What a version of a workload says about its pods, from worst to best.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum PodReadiness {
-    /// It does not exist, or is scaled to zero.
-    Unwanted,
-    NoneReady,
-    SomeReady,
-    AllReady,
-}
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Outage {
@@ -121,25 +110,6 @@ impl Outages {
         Self {
             of_all: of_all.outage(went_down),
             of_some: of_some.outage(earliest),
-        }
-    }
-}
-
-impl PodReadiness {
-    pub(super) fn of(spec: &Value, status: &Value) -> Self {
-        let wanted = spec["replicas"]
-            .as_u64()
-            .or(status["desiredNumberScheduled"].as_u64());
-
-        let ready = status["readyReplicas"]
-            .as_u64()
-            .or(status["numberReady"].as_u64());
-
-        match (wanted.unwrap_or(0), ready.unwrap_or(0)) {
-            (0, _) => Self::Unwanted,
-            (_, 0) => Self::NoneReady,
-            (wanted, ready) if ready < wanted => Self::SomeReady,
-            _ => Self::AllReady,
         }
     }
 }

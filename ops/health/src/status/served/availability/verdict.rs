@@ -12,9 +12,9 @@ use super::super::outcome::{GRACE, SHORT_GRACE, age, quoted, word};
 use super::super::pods::WorkloadPod;
 use super::super::sources::{WarningEvent, condition, said, time};
 use super::super::symptoms::{Symptom, SymptomKind};
-use super::outage::{Outage, Outages, PodReadiness};
+use super::outage::{Outage, Outages};
 use super::witness::{FailureWitness, WorkloadPods, has_failed};
-use super::workload::{DEPLOYMENT, Workload};
+use super::workload::{DEPLOYMENT, PodReadiness, Workload};
 use crate::status::catalog::FindingName;
 use crate::status::finding::HealthFinding;
 

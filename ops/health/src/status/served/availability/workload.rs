@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 
 use controller_runtime::{ObjectMetadata, ResourceType};
 use jiff::SignedDuration;
+use json_tree::Value;
 use netproxy::views::UntypedObject;
 use raft_store::Key;
 
 use super::super::outcome::FindingObject;
 use super::super::pods::WorkloadPod;
 use super::super::sources::condition;
-use super::outage::PodReadiness;
 
 pub(super) const DEPLOYMENT: &str = "deployment";
 pub(super) const STATEFUL_SET: &str = "statefulset";
@@ -63,6 +63,16 @@ pub(super) struct Workload {
     pub(super) template_id: Option<String>,
 }
 
+/// What a version of a workload says about its pods, from worst to best.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum PodReadiness {
+    /// It does not exist, or is scaled to zero.
+    Unwanted,
+    NoneReady,
+    SomeReady,
+    AllReady,
+}
+
 /// The pods of a namespace by the kind and the name of their workload.
 pub(super) struct PodsByOwner(BTreeMap<(String, String), Vec<WorkloadPod>>);
 
@@ -113,6 +123,25 @@ fn owner(pod: &ObjectMetadata) -> Option<(String, String)> {
         Some(name) => (DEPLOYMENT.to_owned(), name.to_owned()),
         None => (owner.kind.to_lowercase(), owner.name.clone()),
     })
+}
+
+impl PodReadiness {
+    pub(super) fn of(spec: &Value, status: &Value) -> Self {
+        let wanted = spec["replicas"]
+            .as_u64()
+            .or(status["desiredNumberScheduled"].as_u64());
+
+        let ready = status["readyReplicas"]
+            .as_u64()
+            .or(status["numberReady"].as_u64());
+
+        match (wanted.unwrap_or(0), ready.unwrap_or(0)) {
+            (0, _) => Self::Unwanted,
+            (_, 0) => Self::NoneReady,
+            (wanted, ready) if ready < wanted => Self::SomeReady,
+            _ => Self::AllReady,
+        }
+    }
 }
 
 impl Workload {

@@ -11,7 +11,7 @@ use raft_store::{ChangeKind, Revision};
 use super::super::past::time_of;
 use super::super::symptoms::Symptom;
 use super::fields::{FieldChange, differences};
-use super::fit::{Fit, ObjectRole};
+use super::fit::{Fit, ObjectRole, POD_SECURITY};
 use super::keeper::Keeper;
 use super::pod_source;
 use super::uses::{CLAIMS, CONFIG_MAPS, SECRETS};
@@ -20,7 +20,6 @@ use super::uses::{CLAIMS, CONFIG_MAPS, SECRETS};
 const EDITS_MAX: usize = 20;
 /// The characters of a digest that are shown, with `sha256:`.
 const DIGEST_CHARS: usize = 19;
-pub(super) const POD_SECURITY: &str = "pod-security.kubernetes.io/enforce";
 
 /// A change of what an object means to pods. A deletion and the next creation are one update.
 #[derive(Clone)]

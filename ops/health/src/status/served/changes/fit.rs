@@ -5,8 +5,9 @@ use std::collections::BTreeSet;
 use json_tree::Value;
 
 use super::super::symptoms::{Symptom, SymptomKind};
-use super::edits::POD_SECURITY;
 use super::fields::FieldChange;
+
+pub(super) const POD_SECURITY: &str = "pod-security.kubernetes.io/enforce";
 
 const OF_PULLS: [&str; 4] = [
     "image",
