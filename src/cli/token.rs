@@ -221,9 +221,8 @@ impl TokenFlags {
     /// # Errors
     /// No token is given, or it cannot be read.
     pub(super) fn read(&self, role: &str) -> Result<String, Failure> {
-        let fix = format!(
-            "create a token on a server with `kontiki token create --role {role}`, and pass it with --token-file"
-        );
+        let create = command_line!("kontiki token create --role {}", role);
+        let fix = format!("create a token on a server with `{create}`, and pass it with --token-file");
 
         match (&self.token, &self.token_file) {
             (Some(token), _) => Ok(token.clone()),
