@@ -4,7 +4,7 @@ import * as api from "./api.js";
 import { ago, card, clock, counted, h, link, quiet } from "./dom.js";
 import { change, revisionBefore, writer } from "./object.js";
 import { may } from "./permissions.js";
-import { changedLines, revertButton, undeleteButton, value } from "./revert.js";
+import { changedLines, revertButton, shownFields, undeleteButton, value } from "./revert.js";
 import { table } from "./table.js";
 
 const CHANGES_MAX = 10;
@@ -80,8 +80,9 @@ function described(row) {
 
   // Tools write annotations with each change, and the change itself matters more.
   const isMetadata = ({ path }) => Number(path.startsWith("metadata."));
-  const fields = row.fields.toSorted((one, other) => isMetadata(one) - isMetadata(other)).slice(0, FIELDS_MAX);
-  const rest = row.fields.length + row.moreFields - fields.length;
+  const all = shownFields(row.fields);
+  const fields = all.toSorted((one, other) => isMetadata(one) - isMetadata(other)).slice(0, FIELDS_MAX);
+  const rest = all.length + row.moreFields - fields.length;
 
   return [
     fields.map(changedField),

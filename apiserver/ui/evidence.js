@@ -30,7 +30,7 @@ export function evidenceCard({ evidence, isCut }, namespace, view, parameters) {
     return h("li", { "data-key": `${revision} ${name} ${entry.container}` },
       h("p", { class: "controls" }, mark(TONES[type] ?? "quiet", reason || type), objectLink(resource, { namespace, name }, name),
         quiet(`${clock(time)}, ${ago(time)}${count > 1 ? `, at least ${counted(count, "time")}` : ""}`)),
-      h("p", {}, what),
+      h("p", {}, what.replace(`warning ${reason}: `, "")),
       !!log && h("details", { open: entry === newestLog }, h("summary", {}, "The end of its log"),
         h("pre", { class: "wrap console", tabindex: 0 }, logLines(log).map(({ text }) => text).join("\n"))));
   };

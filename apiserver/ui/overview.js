@@ -16,7 +16,7 @@ const TONES = { healthy: "good", degraded: "warn", unavailable: "bad", critical:
 /** The subjects of findings that are no objects, whatever custom kinds the cluster has. */
 const NO_OBJECTS = ["server", "check", "user", "webhook", "manifest", "rotation"];
 /** The warnings which mean that something already fails. */
-const OUTAGES = ["WorkloadDown", "RolloutStalled", "VolumeLost", "VolumeFull"];
+const OUTAGES = ["WorkloadDown", "ServiceDown", "RolloutStalled", "CronJobFailing", "VolumeLost", "VolumeFull"];
 const FINDINGS_MAX = 15;
 /** The server gives up its own checks earlier. */
 const STATUS_SECONDS_MAX = 25;

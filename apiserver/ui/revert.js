@@ -8,6 +8,7 @@ import { may } from "./permissions.js";
 import { table } from "./table.js";
 
 const DRY_RUN = { dryRun: "All" };
+const LAST_APPLIED = "metadata.annotations.kubectl.kubernetes.io/last-applied-configuration";
 
 /** @param {unknown} field */
 export const value = (field) => (field == null ? quiet("unset") : code(typeof field === "string" ? field : JSON.stringify(field)));
@@ -25,8 +26,12 @@ export function changedLines({ lines, moreLines }, linesMax = Infinity) {
     rest > 0 && h("div", { class: "quiet" }, `Not shown: ${counted(rest, "more line")}`));
 }
 
-/** @param {Json[]} fields */
-export function differences(fields) {
+/** @param {Json[]} fields Those that have changed. kubectl repeats the others in an annotation, which is left out. */
+export const shownFields = (fields) => (fields.length > 1 ? fields.filter(({ path }) => path !== LAST_APPLIED) : fields);
+
+/** @param {Json[]} all */
+export function differences(all) {
+  const fields = shownFields(all);
   const files = fields.filter(({ diff }) => diff);
   const values = fields.filter(({ diff }) => !diff);
   return [

@@ -206,7 +206,7 @@ pub(super) fn difference(report: &Value) -> String {
         side(&report["to"])
     )];
 
-    for field in items(&report["fields"]) {
+    for field in shown_fields(report) {
         if field["diff"].is_object() {
             lines.push(format!("  {}:", cell(&field["path"])));
             lines.extend(changed_lines(&field["diff"]));
@@ -222,6 +222,19 @@ pub(super) fn difference(report: &Value) -> String {
 
     lines.extend(more_fields(report));
     lines.join("\n")
+}
+
+/// The changed fields, without the annotation in which kubectl repeats the others.
+fn shown_fields(report: &Value) -> Vec<&Value> {
+    let mut fields: Vec<&Value> = items(&report["fields"]).iter().collect();
+
+    if fields.len() > 1 {
+        fields.retain(|field| {
+            field["path"] != "metadata.annotations.kubectl.kubernetes.io/last-applied-configuration"
+        });
+    }
+
+    fields
 }
 
 /// The unified diff of a file.
@@ -253,7 +266,7 @@ fn more_fields(report: &Value) -> Option<String> {
 }
 
 fn summary(version: &Value) -> String {
-    let mut fields: Vec<&Value> = items(&version["fields"]).iter().collect();
+    let mut fields = shown_fields(version);
 
     if fields.is_empty() || version["change"] != "updated" {
         let writer = version["writtenBy"]["user"]
@@ -358,7 +371,10 @@ mod tests {
 
         let report = json!({
             "change": "updated", "from": {"revision": 1, "exists": true}, "to": {"revision": 2, "exists": true},
-            "fields": [{"path": "data.file", "from": "(1389 bytes)", "to": "(1389 bytes)", "diff": diff}],
+            "fields": [
+                {"path": "data.file", "from": "(1389 bytes)", "to": "(1389 bytes)", "diff": diff},
+                {"path": "metadata.annotations.kubectl.kubernetes.io/last-applied-configuration", "to": "(1500 bytes)"},
+            ],
         });
 
         assert_eq!(

@@ -69,6 +69,7 @@ def prepare():
     pod = {"containers": [container("main", "echo no invoice $((4700 + 11)); exit 7")], "restartPolicy": "Never"}
     job = {"backoffLimit": 0, "template": {"spec": pod}}
     apply("batch/v1", "CronJob", "report", spec={"schedule": "0 0 29 2 *", "jobTemplate": {"spec": job}})
+    apply("v1", "Pod", "huge", spec={"containers": [container("main", "true", resources={"requests": {"cpu": "999"}})]})
 
 
 def sign_in(page, role):
@@ -214,7 +215,7 @@ def findings_in_a_new_tab(page, role):
     user = page.run(TEXTS, "#user")
     with page.new_tab():
         page.open(f"{address}#overview?namespace=team")
-        view(page, f"{role}-findings", "The namespace team is degraded", "What to do", "team/report")
+        view(page, f"{role}-findings", "The namespace team is degraded", "What to do", "pod/team/huge")
         assert page.run(TEXTS, "#user") == user
         assert not page.run("return document.querySelector('#edit').checked")
         offers(page, role)
