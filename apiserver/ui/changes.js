@@ -79,7 +79,7 @@ function described(row) {
   if (row.change !== "updated") return change(row);
 
   // Tools write annotations with each change, and the change itself matters more.
-  const isMetadata = ({ path }) => Number(path.startsWith("metadata."));
+  const isMetadata = (field) => Number(field.path.startsWith("metadata."));
   const all = shownFields(row.fields);
   const fields = all.toSorted((one, other) => isMetadata(one) - isMetadata(other)).slice(0, FIELDS_MAX);
   const rest = all.length + row.moreFields - fields.length;

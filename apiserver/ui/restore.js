@@ -2,7 +2,7 @@
 
 import * as api from "./api.js";
 import { command } from "./command.js";
-import { ago, bytes, card, clock, counted, h, link, quiet, warningList } from "./dom.js";
+import { bytes, card, clock, counted, h, link, quiet, warningList } from "./dom.js";
 import { field, qualified } from "./lists.js";
 import { table } from "./table.js";
 
@@ -38,7 +38,7 @@ export async function restorePoints(body, parameters) {
     points.length > 0 && h("p", {}, effect, " It needs all permissions in the cluster."),
     warningList(failures.map((failure) => `The list may be incomplete: ${failure}.`)),
     table([
-      ["Data of", ({ time }) => [clock(time), " ", quiet(ago(time))]],
+      ["Data of", ({ time }) => clock(time)],
       ["Source", ({ kind, node }) => (kind === "kept" ? `kept on ${node}` : KINDS[kind] ?? kind)],
       ["Size", (point) => point.bytes != null && bytes(point.bytes), "number"],
       ["Command", restore, "long wide plain"],
