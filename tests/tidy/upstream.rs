@@ -48,11 +48,11 @@ const MIRRORS: [(&str, &[&str]); 6] = [
     ),
     (
         "apiserver/src/handlers",
-        &["mod", "endpoints", "history", "transaction"],
+        &["mod", "credentials", "endpoints", "history", "transaction"],
     ),
     (
         "apiserver/src/filters",
-        &["bodies", "parties", "scans", "sessions"],
+        &["bodies", "parties", "revocation", "scans", "sessions"],
     ),
     ("apiserver/kinds/src", &["members", "quantity", "resource"]),
     (
