@@ -265,7 +265,10 @@ fn refusal(code: u16, body: &[u8]) -> Failure {
 
     match code {
         400 | 413 | 422 => Failure::new(FailureCode::Usage, message),
-        401 | 403 => Failure::new(FailureCode::Permission, message),
+        401 => Failure::new(FailureCode::Permission, message)
+            .why("the credential in the kubeconfig is revoked, has expired, or is of another cluster")
+            .fix("ask an administrator for a new one; root on a server has /etc/kontiki/kubeconfig"),
+        403 => Failure::new(FailureCode::Permission, message),
         404 => Failure::new(FailureCode::NotFound, message),
         410 => Failure::new(FailureCode::NotFound, message)
             .fix("name that revision as rev:NUMBER, ask another server, or see `kontiki restore --dry-run` for a backup"),

@@ -54,7 +54,7 @@ impl KubeconfigRevokeArgs {
                 format!("revoked the certificate {} of {user}", self.subject)
             } else {
                 let count = list_at(&report, "revoked").len();
-                format!("revoked all certificates of {user}, of which {count} were listed as valid")
+                format!("revoked all certificates of {user} (listed as valid: {count})")
             }];
 
             lines.extend(remains(&report, &self.api.flags()));
