@@ -7,6 +7,7 @@ use clap::Args;
 use clap::builder::ArgPredicate;
 use command::failure::{Failure, FailureCode};
 use command::process::{run, signalled};
+use kontiki_cluster::config::address::HostAddresses;
 use kontiki_cluster::config::cluster::{ClusterFlags, RequestedSettings};
 use kontiki_cluster::config::files::HostSettings;
 use kontiki_cluster::node::AGENT_PORT;
@@ -72,12 +73,13 @@ impl AgentArgs {
         self.serve().map_err(with_fix)
     }
 
-    /// Reads the files that [`Self::serve`] reads, and that the parsers of the flags have not.
+    /// Reads the files that [`Self::serve`] reads after the flags are parsed, and checks the address among the settings.
     pub(super) fn check_files(&self) -> Result<(), Failure> {
         if !self.token.is_streamed() {
             self.join()?;
         }
 
+        HostAddresses::read().node_address(self.node_ip)?;
         self.kubelet.check()?;
         self.worker.check_files()
     }

@@ -8,7 +8,7 @@ use clap::Args;
 use command::failure::{Failure, FailureCode, FailureContext};
 use command::output::answer;
 use command::process::{run, signals};
-use kontiki_cluster::config::address::{ListenScope, ServerAddresses};
+use kontiki_cluster::config::address::{HostAddresses, ListenScope, ServerAddresses};
 use kontiki_cluster::config::cluster::{ClusterFlags, RequestedSettings};
 use kontiki_cluster::config::files::HostSettings;
 use kontiki_cluster::host_watch::StartInputs;
@@ -108,7 +108,7 @@ impl ServerArgs {
         self.serve().map_err(with_fix)
     }
 
-    /// Reads the files that [`Self::serve`] reads, and that the parsers of the flags have not.
+    /// Reads the files that [`Self::serve`] reads after the flags are parsed, and checks the addresses among the settings.
     pub(super) fn check_files(self) -> Result<(), Failure> {
         if self.join.is_some() && !self.token.is_streamed() {
             self.join()?;
@@ -117,6 +117,15 @@ impl ServerArgs {
         if !self.no_agent {
             self.worker.check_files()?;
         }
+
+        // This server still has the configured port.
+        let bound = ListenScope::of(&listen(self.bind, 0, None)?)?;
+        ServerAddresses::choose(
+            bound,
+            self.advertise_address,
+            self.node_ip,
+            &HostAddresses::read(),
+        )?;
 
         self.access.read()?;
         self.extras.options().given.admission()?;
