@@ -132,7 +132,8 @@ phase 'wait for the findings'
 for name in "${played[@]}"; do in_time "${expected[$name]}" cat "latest/$name" || true; done
 
 if plays claim; then
-    shows '*DeletedDataExpiring: the claim claim/data was deleted*next  *kontiki undelete persistentvolumeclaim/data*' ends 3 kontiki status
+    shows '*DeletedDataExpiring*the claim claim/data was deleted*' ends 3 kontiki status -o json
+    shows '*kontiki undelete persistentvolumeclaim/data*' ends 3 kontiki status -o json
 fi
 
 # No reader gets the value of a Secret, and a reader gets only the changes of what it may read.
@@ -142,10 +143,10 @@ for one in json.load(sys.stdin)["findings"]:
     if one["subject"] == f"deployment/{sys.argv[1]}/web": print(one["fix"], "|", *(change["resource"] for change in one.get("changes", [])))' "$1"
 }
 if plays secret && plays value && plays tag; then
-    shows '*WorkloadDown: deployment tag/web *  changed  *ago by kubectl-set*: image busybox:1.36 → absent:1*' ends 3 kontiki status
+    shows '*WorkloadDown: deployment tag/web *  changed  *ago by kubectl-set*: image busybox:1.36 → absent:1*  next     kontiki revert *' ends 3 kontiki status -n tag
     json=$(ends 3 kontiki status -o json; ends 3 admin status -o json)
     [[ $json != *hunter2* && $json != *aHVudGVyMg* && $json != *c2VzYW1l* && $json != *'"repair"'* ]]
-    shows '*next     kontiki revert secrets/login -n secret*' ends 3 admin status
+    shows '*"fix": "kontiki revert secrets/login -n secret*' ends 3 admin status -o json
     kubectl create clusterrole status --verb get --non-resource-url /kontiki/v1/status >/dev/null
     kubectl create clusterrolebinding status --clusterrole status --user watcher >/dev/null
     for name in value secret; do here create rolebinding watcher --clusterrole view --user watcher; done

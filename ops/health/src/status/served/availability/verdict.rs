@@ -182,6 +182,11 @@ impl FailingWorkload {
             change.repair = suspect.repair(change, self.workload.namespace(), self.restart(suspect.effect));
         }
 
+        // The quota would have blocked any other change too.
+        if self.symptom.is_of_quota() && suspect.is_none() {
+            changes.clear();
+        }
+
         let fix = deletion.map_or_else(|| self.next_step(), String::from);
         let state = format!("{}: {}", self.state(name, now), self.why());
 
