@@ -32,6 +32,14 @@ report() {
     tail -5 docker.log
 }
 
+# Like the disk of many laptops, that of Docker is 92 % full. It is a sparse file.
+fill_the_disk() {
+    truncate -s 200G disk
+    mkfs.xfs -q -l size=64m disk
+    mount -o loop disk "$DOCKER_DATA"
+    fallocate -l 182G "$DOCKER_DATA/photos"
+}
+
 start_docker() {
     dockerd --data-root "$DOCKER_DATA" --storage-driver overlay2 >docker.log 2>&1 &
     eventually docker info
