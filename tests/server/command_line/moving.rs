@@ -831,5 +831,24 @@ fn a_new_kubeconfig_has_only_its_role() -> Result<()> {
     )?;
 
     site.run("kubectl delete rolebinding kontiki:user:jane@example.com=view")?;
-    site.refuses("kubectl --kubeconfig jane get configmaps", 1, "Forbidden")
+    site.refuses("kubectl --kubeconfig jane get configmaps", 1, "Forbidden")?;
+
+    // The binding of a new kubeconfig does not revive the earlier one.
+    site.run("kontiki kubeconfig create jane@example.com --role view --namespace default --file second")?;
+    site.run("kubectl --kubeconfig second get configmaps")?;
+    site.refuses("kubectl --kubeconfig jane get configmaps", 1, "logged in")?;
+    site.run("kontiki kubeconfig list | grep 'jane@example.com  *default/view .* valid$'")?;
+
+    let report = site.run("kontiki kubeconfig revoke jane@example.com")?;
+    ensure!(
+        report.contains("role default/view: kubectl delete rolebindings"),
+        "{report}"
+    );
+    site.refuses("kubectl --kubeconfig second get configmaps", 1, "logged in")?;
+    site.refuses("kontiki kubeconfig revoke 0123456789abcdef", 6, "not found")?;
+    site.refuses(
+        "kontiki kubeconfig revoke system:serviceaccount:a:b",
+        2,
+        "delete the account",
+    )
 }
