@@ -189,6 +189,32 @@ outside_connects() {
     for host in one two; do shows '*TCP  10.0.0.240:80 rr*' on $host ipvsadm -Ln; done
 }
 
+# With IPVS, the packets for Services pass the input chain of the host. Only the client `outside` keeps all ports.
+firewalls_close() {
+    step "behind closed firewalls, pods reach Services and no other port of the hosts"
+    for host in one two; do
+        on $host nft -f - <<END
+table inet filter {
+  chain input {
+    type filter hook input priority filter; policy drop;
+    ct state established,related accept
+    iif lo accept
+    ip saddr 10.0.0.1 accept
+    ip saddr 10.0.0.0/24 tcp dport 6443 accept
+  }
+}
+END
+    done
+    for from in left right; do
+        eventually on $from busybox nc -w 3 kubernetes.default 443 </dev/null
+        shows 'left sees *' get $from to-left:81
+        shows 'right sees *' get $from 10.0.0.240
+        shows 'right sees *' get $from 10.0.0.11:30080
+        shows 'left sees *' get $from 10.0.0.12:81
+        shows '*no answer' get $from 10.0.0.11:10256/healthz
+    done
+}
+
 address_changes() {
     step "the worker follows its host to another address"
     on two sed -i 's|10.0.0.12/24|10.0.0.22/24|' /etc/systemd/network/eth0.network

@@ -1,6 +1,6 @@
 #!/bin/sh
 # Two unprepared hosts with IPVS and VXLAN: the installation, Services, the address of a load balancer, restarts,
-# a NetworkPolicy, and changes of the host.
+# closed firewalls, a NetworkPolicy, and changes of the host.
 # shellcheck source=tests/vm/lib.sh
 . /story/lib.sh
 # shellcheck source=tests/vm/restarts.sh
@@ -13,6 +13,7 @@ pods_connect kontiki-vxlan
 has_slice
 outside_connects
 restarts_are_invisible
+firewalls_close
 isolate
 policy_holds
 runtime_follows
