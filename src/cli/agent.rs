@@ -20,7 +20,7 @@ use netproxy::ProxyMode;
 use super::node::{NodeFlags, node_name};
 use super::separate::KubeletFlags;
 use super::server::{listen, with_fix};
-use super::start_files::StartFiles;
+use super::start_files::{FileCheck, StartFiles};
 use super::token::TokenFlags;
 use crate::compose::{AgentConfig, AgentHandle, HostWatch};
 
@@ -68,9 +68,9 @@ pub(super) struct AgentArgs {
 }
 
 impl AgentArgs {
-    pub(super) fn run(self) -> Result<(), Failure> {
+    pub(super) fn run(self, check: FileCheck) -> Result<(), Failure> {
         allocator::return_pages_while_quiet();
-        self.serve().map_err(with_fix)
+        self.serve(check).map_err(with_fix)
     }
 
     /// Reads the files that [`Self::serve`] reads after the flags are parsed, and checks the address among the settings.
@@ -91,7 +91,7 @@ impl AgentArgs {
         }
     }
 
-    fn serve(self) -> Result<(), Failure> {
+    fn serve(self, check: FileCheck) -> Result<(), Failure> {
         self.kubelet.check()?;
 
         if !nix::unistd::geteuid().is_root() {
@@ -102,7 +102,7 @@ impl AgentArgs {
 
         let join = self.join()?;
         node_image::prepare()?;
-        let inputs = self.files.inputs();
+        let inputs = self.files.inputs(check);
 
         if self.kubelet.kubeconfig.is_none() {
             DataDisk::new(&self.data_dir, ServiceRole::Agent, None).wait();

@@ -15,7 +15,7 @@ use kontiki_backup::moment::RestoreTarget;
 use kontiki_backup::progress::ProgressSink;
 use kontiki_backup::reader::BackupReader;
 use kontiki_backup::restore::complete_journals;
-use kontiki_backup::selection::{self, ClusterRestore};
+use kontiki_backup::selection::{self, RestoredState};
 use kontiki_cluster::rehearsal::{ClusterCopy, CopyVolumeMode, OriginalCluster};
 use kontiki_cluster::remains::{self, KnownServers};
 use kontiki_volumes::backups::RepositoryPassword;
@@ -165,7 +165,7 @@ impl BackupState {
     }
 
     /// This state as the original starts with it.
-    pub(super) fn restored(&self, progress: &ProgressReporter) -> Result<ClusterRestore, Failure> {
+    pub(super) fn restored(&self, progress: &ProgressReporter) -> Result<RestoredState, Failure> {
         let keys = self.keys.as_ref().expect("--cluster requires --keys");
         let keyring = keys.keyring()?;
 

@@ -22,7 +22,7 @@ use values::command_line;
 use super::access::AccessFlags;
 use super::audit::AuditFlags;
 use super::node::{NodeFlags, node_name};
-use super::start_files::StartFiles;
+use super::start_files::{FileCheck, StartFiles};
 use super::token::TokenFlags;
 use crate::compose::{AdminPermissions, HostWatch, NodeConfig, ServerConfig, ServerExtras, ServerHandle};
 
@@ -104,8 +104,8 @@ pub(super) struct ServerArgs {
 }
 
 impl ServerArgs {
-    pub(super) fn run(self) -> Result<(), Failure> {
-        self.serve().map_err(with_fix)
+    pub(super) fn run(self, check: FileCheck) -> Result<(), Failure> {
+        self.serve(check).map_err(with_fix)
     }
 
     /// Reads the files that [`Self::serve`] reads after the flags are parsed, and checks the addresses among the settings.
@@ -132,7 +132,7 @@ impl ServerArgs {
         self.audit.options().check()
     }
 
-    fn serve(self) -> Result<(), Failure> {
+    fn serve(self, check: FileCheck) -> Result<(), Failure> {
         let join = self.join()?;
 
         if !self.no_agent && !nix::unistd::geteuid().is_root() {
@@ -145,7 +145,7 @@ impl ServerArgs {
             node_image::prepare()?;
         }
 
-        let inputs = self.files.inputs();
+        let inputs = self.files.inputs(check);
         DataDisk::new(&self.data_dir, ServiceRole::Server, Some(&self.kubeconfig)).wait();
         let listener = listen(self.bind, self.port, Some("--port"))?;
         let peer_listener = listen(self.bind, self.peer_port, Some("--peer-port"))?;

@@ -6,11 +6,11 @@ use std::os::unix::fs::FileTypeExt as _;
 use std::path::{Path, PathBuf};
 
 use clap::{ArgMatches, Args, Command, FromArgMatches};
+use command::failure::Failure;
 use json_tree::Value;
 use kontiki_cluster::config::files::{self, HostSettings};
 use kontiki_cluster::host_watch::{StartInputs, StartTrial};
 
-use super::Cli;
 use super::images::REGISTRIES;
 
 /// The ids of the flags that name such files.
@@ -50,6 +50,9 @@ const REFERENCE_DEPTH_MAX: usize = 3;
 /// Settings that users remove after the join.
 const JOIN_SETTINGS: [&str; 3] = ["join", "token", "token-file"];
 
+/// Reads the configuration and the files that it names, as the next start would.
+pub(super) type FileCheck = fn() -> Result<(), Failure>;
+
 /// The paths in the flags of a command. It adds no flag, and has to be the first field of the command, because the other fields
 /// take their values away. Some of them keep only the content of their file.
 #[derive(Debug)]
@@ -61,7 +64,7 @@ pub(super) struct StartFiles {
 
 impl StartFiles {
     /// Notes the present content of the files and of the configuration.
-    pub(super) fn inputs(&self) -> StartInputs {
+    pub(super) fn inputs(&self, check: FileCheck) -> StartInputs {
         let mut inputs = StartInputs::default();
         let config = self.config.clone();
 
@@ -79,7 +82,7 @@ impl StartFiles {
         }
 
         if !self.named.iter().chain(&self.config).any(|path| is_pipe(path)) {
-            inputs.trial = Some(StartTrial::new(self.all(), Cli::check_files));
+            inputs.trial = Some(StartTrial::new(self.all(), check));
         }
 
         inputs
@@ -199,6 +202,7 @@ mod tests {
     use clap::CommandFactory as _;
 
     use super::*;
+    use crate::cli::Cli;
 
     #[test]
     fn each_flag_for_a_file_is_watched_or_known_to_need_no_watch() {

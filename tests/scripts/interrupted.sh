@@ -22,8 +22,8 @@ for program in ip iptables mount nsenter sh umount unshare; do
     install /dev/stdin "$work/bin/$program" <<END
 #!/bin/sh
 if [ "\$(readlink /proc/self/ns/pid)" = '$(readlink /proc/self/ns/pid)' ]; then
-    echo "$program \$*" | head -n 1 >>$work/calls
-    if grep -n '' $work/calls | grep -qEf $work/moment; then kill -s KILL -- "-\$(cat $work/job)"; fi
+    echo "$program \$*" | sed -n 1p >>$work/calls
+    if grep -n '' $work/calls | grep -Ef $work/moment >/dev/null; then kill -s KILL -- "-\$(cat $work/job)"; fi
 fi
 exec $(command -v $program) "\$@"
 END

@@ -77,7 +77,7 @@ version = 2
 [plugins."io.containerd.grpc.v1.cri"]
 restrict_oom_score_adj = true
 [plugins."io.containerd.grpc.v1.cri".cni]
-bin_dir = "$(dirname "$(ls /usr/lib/cni/bridge /opt/cni/bin/bridge 2>/dev/null | head -n 1)")"
+bin_dir = "$(dirname "$(ls /usr/lib/cni/bridge /opt/cni/bin/bridge 2>/dev/null | sed -n 1p)")"
 END
     hostname "${name##*-}"
     ip link set lo up

@@ -27,7 +27,7 @@ use restoration::{ObjectDecision, RestorationRefusal, RestoreMode, StateAtRevisi
 use restore_plan::{DataChoice, RestoreReportRow};
 use serde::{Deserialize, Serialize};
 
-pub use self::cluster::{ClusterRestore, restored_cluster};
+pub use self::cluster::{RestoredState, restored_cluster};
 pub(crate) use self::codec::KeyringCodec;
 use self::codec::RestoreEncoder;
 pub(crate) use self::sources::RestoreSources;

@@ -93,7 +93,7 @@ impl ReadableRevisions {
         Ok(Some(Self { lifetimes, permitted }))
     }
 
-    /// The revisions that belong to the present namespace of a name, whoever may read them.
+    /// The revisions that belong to the present namespace of a name, without regard to permissions.
     pub(crate) fn in_namespace(
         context: &RequestContext,
         reader: &mut HistoryReader,

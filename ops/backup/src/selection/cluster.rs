@@ -17,7 +17,7 @@ use crate::progress::ProgressSink;
 use crate::reader::BackupReader;
 
 /// The state of a restored cluster, and what its report says.
-pub struct ClusterRestore {
+pub struct RestoredState {
     /// The objects.
     pub state: FrozenState,
     /// What the user must know.
@@ -36,10 +36,10 @@ pub fn restored_cluster(
     then: &FrozenState,
     keyring: Keyring,
     progress: ProgressSink<'_>,
-) -> Result<ClusterRestore, Failure> {
+) -> Result<RestoredState, Failure> {
     let mut since = "the last backup";
 
-    let mut restore = ClusterRestore {
+    let mut restore = RestoredState {
         state: then.clone(),
         warnings: Vec::new(),
         kept_access: Vec::new(),
@@ -75,7 +75,7 @@ fn with_access_of(
     latest: &View,
     then: &FrozenState,
     keyring: &Arc<Keyring>,
-) -> Result<ClusterRestore, Failure> {
+) -> Result<RestoredState, Failure> {
     let open = |object: &StoredObject| open(object, Some(keyring));
     let at = |view| StateAtRevision { view, open: &open };
     let plan = restoration::later_access(at(then.view()), at(latest), &new_uid);
@@ -118,7 +118,7 @@ fn with_access_of(
 
     let revived = restoration::revived(at(state.view()), at(latest));
 
-    Ok(ClusterRestore {
+    Ok(RestoredState {
         warnings: plan
             .warnings
             .iter()

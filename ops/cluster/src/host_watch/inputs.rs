@@ -7,13 +7,12 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::hash::{DefaultHasher, Hash, Hasher as _};
 use std::io::Read as _;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use node_problems::{NodeProblem, NodeProblems};
 
-use super::StartTrial;
+use super::trial::{FileStamp, StartTrial, stamp};
 
 const SAMPLE_EVERY: Duration = Duration::from_secs(10);
 /// Of a longer file, such as a program, the beginning and the length are compared.
@@ -41,9 +40,6 @@ struct StartInput {
     /// The result of the last comparison.
     last: Option<NodeProblem>,
 }
-
-/// What changes when a file is written or replaced: the inode, the length and the time of the last change.
-pub(super) type FileStamp = (u64, u64, i64, i64);
 
 impl StartInputs {
     /// Adds a value that takes effect at the next start.
@@ -165,12 +161,6 @@ impl StartInputs {
 
         changes
     }
-}
-
-pub(super) fn stamp(path: &Path) -> Option<FileStamp> {
-    let file = path.metadata().ok()?;
-
-    Some((file.ino(), file.len(), file.ctime(), file.ctime_nsec()))
 }
 
 /// `None` for what is missing or empty. A pipe is not opened, because its content belongs to the first reader.

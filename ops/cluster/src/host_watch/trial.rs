@@ -1,13 +1,15 @@
 //! Finds out whether the files of a process would let it start again, by reading them as the start does.
 
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use command::failure::Failure;
 
-use super::inputs::{FileStamp, stamp};
-
 /// The error ends up in an annotation of the Node, and in notifications.
 const ERROR_CHARS_MAX: usize = 400;
+
+/// What changes when a file is written or replaced: the inode, the length and the time of the last change.
+pub(super) type FileStamp = (u64, u64, i64, i64);
 
 /// Repeats the part of the start that reads files. That compiles expressions and loads certificates, so it runs only after a change.
 pub struct StartTrial {
@@ -51,6 +53,12 @@ impl StartTrial {
 
         is_lasting.then(|| words.join(" ").chars().take(ERROR_CHARS_MAX).collect())
     }
+}
+
+pub(super) fn stamp(path: &Path) -> Option<FileStamp> {
+    let file = path.metadata().ok()?;
+
+    Some((file.ino(), file.len(), file.ctime(), file.ctime_nsec()))
 }
 
 fn stamps(paths: &[PathBuf]) -> Vec<Option<FileStamp>> {
