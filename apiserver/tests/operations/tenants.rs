@@ -190,8 +190,10 @@ async fn a_tenant_cannot_read_what_an_earlier_namespace_held() {
     )
     .await;
 
+    let label = json!({"metadata": {"labels": {"tenant": "second"}}});
+    must(&admin, 200, "PATCH", SHOP, &label).await;
     let versions = must(&second, 200, "GET", &format!("{SHOP}?history=versions"), NONE).await;
-    assert_eq!(column(&versions["versions"], "/change"), json!(["created"]));
+    assert_eq!(column(&versions["versions"], "/change"), json!(["updated"]));
     let auditor = bound(&api, &admin, "clusterrolebindings", "auditor", "cluster-admin").await;
     assert_eq!(ways_to(&auditor, at, "private").await, all_ways());
 

@@ -32,6 +32,7 @@ use values::command_line;
 /// What admission needs before it accepts pods, in this order.
 const FIRST: [&str; 2] = ["serviceaccounts", "limitranges"];
 
+const RBAC: &str = "rbac.authorization.k8s.io";
 const CLAIMS: &str = "persistentvolumeclaims";
 const SETS: &str = "statefulsets.apps";
 /// The number of owners that are created ahead of their turn for one dependent. It ends circles.
@@ -335,6 +336,8 @@ fn contents(context: &RequestContext) -> Vec<&ServedKind> {
     kinds.sort_by_key(|kind| {
         (
             &*kind.stored_as == "resourcequotas",
+            // A tenant's history resumes with the binding, and should have the return of the objects.
+            kind.resource.group != RBAC,
             !FIRST.contains(&&*kind.stored_as),
         )
     });
