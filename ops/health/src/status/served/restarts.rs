@@ -34,6 +34,11 @@ impl<'a> CrashLoop<'a> {
                 return None;
             }
 
+            // With the policy OnFailure, a success is the last end. Only one that follows another shows a loop.
+            if state["terminated"]["exitCode"] == 0 && container["lastState"]["terminated"]["exitCode"] != 0 {
+                return None;
+            }
+
             let ends = container["restartCount"].as_u64()? + u64::from(!is_running);
             let probation = last_run(container)? + STABLE;
             let started = time(&state["running"]["startedAt"]).or(ready_since);
