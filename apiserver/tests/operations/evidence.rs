@@ -232,7 +232,8 @@ async fn a_flood_of_logs_is_cut_and_adds_nothing_to_the_objects() {
     let node = api.local(UserInfo::node("a"), "kubelet");
 
     let uid = create_pod(&admin).await;
-    let log = log_report(&uid, &format!("{}end", "x".repeat(20_000)));
+    let mut log = log_report(&uid, &format!("{}end", "x".repeat(20_000)));
+    log["content"]["log"]["isDeleting"] = false.into();
 
     for _ in 0..40 {
         must(&node, 200, "POST", REPORTS, &log).await;

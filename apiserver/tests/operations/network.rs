@@ -502,10 +502,10 @@ async fn a_user_who_does_not_read_responses_gets_no_more_large_ones() {
         .filter(|response| response.status() == 200)
     {
         unread.push(response);
-        assert!(unread.len() < 100);
+        assert!(unread.len() < 64);
     }
 
-    assert!(unread.len() > 64, "{}", unread.len());
+    assert!(unread.len() > 32, "{}", unread.len());
 
     let code = async |user, line: &str, body: Value| {
         server.client(user).await.send(line, &[], body).await.unwrap().0

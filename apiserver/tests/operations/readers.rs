@@ -190,7 +190,7 @@ async fn versions_that_only_a_list_keeps_count_for_its_party() {
     let wire = NetworkedServer::start(64 * MIB).await;
     let eve = wire.account("eve").await;
     let mut client = wire.http2().await;
-    let first = write(&wire.admin, 8, "a").await;
+    let first = write(&wire.admin, 12, "a").await;
     let mut lists = Vec::new();
 
     for _ in 0..3 {
@@ -200,7 +200,7 @@ async fn versions_that_only_a_list_keeps_count_for_its_party() {
     let exact = format!("{MAPS}?resourceVersion={first}&resourceVersionMatch=Exact&labelSelector=none");
 
     for letter in ["b", "c", "d", "e", "f"] {
-        write(&wire.admin, 8, letter).await;
+        write(&wire.admin, 12, letter).await;
     }
 
     until(async || super::send(&wire.admin, "GET", &exact, NONE).await.0 == 410).await;

@@ -258,6 +258,7 @@ impl Api {
 }
 
 /// Answers a TokenReview or a SubjectAccessReview: the token `monitoring` is valid, and its owner may read metrics.
+/// As in a real API server, the masters may do everything.
 fn review(spec: &Value) -> Value {
     let user = json!({"username": "prometheus", "uid": "7", "groups": ["system:serviceaccounts"]});
     let wanted = &spec["resourceAttributes"];
@@ -268,6 +269,8 @@ fn review(spec: &Value) -> Value {
         && wanted["name"] == "node-a"
         && wanted["subresource"] == "metrics"
         && wanted["verb"] == "get";
+
+    let allowed = allowed || spec["groups"][0] == "system:masters";
 
     let is_valid = spec["token"] == "monitoring";
     let user = if is_valid { user } else { Value::Null };

@@ -320,7 +320,7 @@ impl StartArgs {
         };
 
         let starting: Vec<Result<StartingHost<'a>, Failure>> = std::thread::scope(|scope| {
-            let threads: Vec<_> = hosts.iter().map(|host| scope.spawn(|| prepare(*host))).collect();
+            let threads: Vec<_> = hosts.iter().map(|host| scope.spawn(|| prepare(host))).collect();
 
             threads
                 .into_iter()

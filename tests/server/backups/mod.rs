@@ -313,8 +313,12 @@ async fn a_large_namespace_is_verified_and_restored(hosts: &Hosts, folder: &Path
     let listed = &verified["listed"];
     let objects = verified["objects"].as_u64().context("a number")?;
 
+    // The record of a certificate is stored like an object, but belongs to no kind.
+    let certificates = server.must(Method::GET, "/kontiki/v1/certificates", None).await?;
+    let records = certificates["items"].as_array().context("a list")?.len() as u64;
+
     ensure!(
-        listed["skipped"] == json!(["converted.example.com"]) && listed["objects"] == objects - 1,
+        listed["skipped"] == json!(["converted.example.com"]) && listed["objects"] == objects - records - 1,
         "{verified}"
     );
 

@@ -223,7 +223,9 @@ fn recorded(file: &Path) -> Result<BTreeMap<Kind, Objects>> {
         let mut object = Value::Object(object);
         let (namespace, name) = key(&object);
 
-        if RECONCILED.contains(&kind.1.as_str()) || (&*namespace, &*name) == MAINTAINED {
+        let is_maintained = (&*namespace, &*name) == MAINTAINED || is_aggregated(&object);
+
+        if RECONCILED.contains(&kind.1.as_str()) || is_maintained {
             without_status(&mut object)?;
         }
 
@@ -231,6 +233,11 @@ fn recorded(file: &Path) -> Result<BTreeMap<Kind, Objects>> {
     }
 
     Ok(kinds)
+}
+
+/// Whether an object is a ClusterRole that a controller fills with the rules of others.
+fn is_aggregated(object: &Value) -> bool {
+    object["aggregationRule"].is_object()
 }
 
 /// Removes what a change of the status changes.
@@ -290,9 +297,15 @@ async fn served(api: &mut ApiConnection, (version, kind): &Kind) -> Result<Objec
     let plural = resource["name"].as_str().context("a resource has a name")?;
     let mut list = get(api, &format!("{root}/{plural}")).await?;
 
-    let Value::Array(items) = list["items"].take() else {
+    let Value::Array(mut items) = list["items"].take() else {
         bail!("a list has items")
     };
+
+    // The role `kontiki:metrics-reader` is newer than all recorded ones.
+    for role in items.iter_mut().filter(|item| is_aggregated(item)) {
+        let rules = role["rules"].as_array_mut().context("a role has rules")?;
+        rules.retain(|rule| rule["apiGroups"][0] != "metrics.k8s.io");
+    }
 
     Ok(items.into_iter().map(|item| (key(&item), item)).collect())
 }

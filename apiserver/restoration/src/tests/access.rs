@@ -82,12 +82,12 @@ fn the_default_levels_of_pod_security_stay() {
         run(RestoreMode::Restore, EVERYTHING, &then, &now),
         restored_cluster(&then, &now),
     ] {
-        outcome
-            .is(&[
-                "updates configmaps/kontiki-settings",
-                "lists configmaps/kontiki-settings",
-            ])
-            .has("configmaps/kontiki-settings", "/data", kept.clone());
+        let outcome = outcome.is(&[
+            "updates configmaps/kontiki-settings",
+            "lists configmaps/kontiki-settings",
+        ]);
+
+        assert_eq!(outcome.written[&crate::records::settings_key()]["data"], kept);
     }
 }
 

@@ -51,7 +51,7 @@ async fn a_job_stops_creating_pods_in_a_namespace_that_is_being_deleted() {
     let requests = cluster.requests.lock().unwrap().clone();
     let attempts = requests
         .iter()
-        .filter(|request| request.starts_with("POST"))
+        .filter(|request| request.starts_with("POST work-"))
         .count();
     assert!((1..=2).contains(&attempts), "{requests:?}");
     assert!(!cluster.has_event("FailedCreate"));

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use node_problems::{NodeProblem, NodeProblems};
 
-use super::trial::{FileStamp, StartTrial, stamp};
+use super::trial::{StartTrial, stamp};
 
 const SAMPLE_EVERY: Duration = Duration::from_secs(10);
 /// Of a longer file, such as a program, the beginning and the length are compared.
