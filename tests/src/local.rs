@@ -1,5 +1,6 @@
 //! A cluster of `kontiki local` on the containerd of this machine, for tests that need containers.
 
+use std::hash::{BuildHasher as _, RandomState};
 use std::net::TcpListener;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -329,9 +330,19 @@ pub fn lock_kubepods() -> Result<std::fs::File> {
     Ok(file)
 }
 
-/// A port that is free now.
+/// A port that is free now. The kernel picks none this low, so the sockets of other tests do not take it before its use.
 pub fn free_port() -> Result<u16> {
-    Ok(TcpListener::bind("127.0.0.1:0")?.local_addr()?.port())
+    let random = RandomState::new();
+
+    for attempt in 0..100 {
+        let port = 20_000 + u16::try_from(random.hash_one(attempt) % 10_000)?;
+
+        if TcpListener::bind(("127.0.0.1", port)).is_ok() {
+            return Ok(port);
+        }
+    }
+
+    bail!("no port between 20000 and 29999 is free")
 }
 
 fn found(program: &str) -> bool {
