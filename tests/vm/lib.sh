@@ -209,10 +209,12 @@ END
         eventually on $from busybox nc -w 3 kubernetes.default 443 </dev/null
         shows 'left sees *' get $from to-left:81
         shows 'right sees *' get $from 10.0.0.240
-        shows 'right sees *' get $from 10.0.0.11:30080
         shows 'left sees *' get $from 10.0.0.12:81
         shows '*no answer' get $from 10.0.0.11:10256/healthz
     done
+    # At another host, a pod has the address of its own, for which the administrator opens the node ports.
+    shows 'right sees *' get left 10.0.0.11:30080
+    shows 'right sees *' get right 10.0.0.12:30080
 }
 
 address_changes() {

@@ -108,6 +108,9 @@ subjects[bystander]=service/bystander/web
 for name in "${played[@]}" bystander; do
     new_namespace "$name"
     step set_up
+    # The history of a reader begins with the binding.
+    [[ $name != @(value|secret) ]] || here create rolebinding watcher --clusterrole view --user watcher
+    [[ $name != @(unselected|dump|pending) ]] || here create rolebinding viewer --clusterrole view --user viewer
     [ "$name" = bystander ] || printf '%s\t%s\t%s\n' "$name" "${subjects[$name]}" "${expected[$name]}" >>cases.tsv
 done
 for name in "${played[@]}" bystander; do
@@ -149,7 +152,6 @@ if plays secret && plays value && plays tag; then
     shows '*"fix": "kontiki revert secrets/login -n secret*' ends 3 admin status -o json
     kubectl create clusterrole status --verb get --non-resource-url /kontiki/v1/status >/dev/null
     kubectl create clusterrolebinding status --clusterrole status --user watcher >/dev/null
-    for name in value secret; do here create rolebinding watcher --clusterrole view --user watcher; done
     shows 'kontiki revert configmaps/settings *| configmaps*' watched value
     shows 'kubectl -n secret @(logs|describe) *|!(*secrets*)' watched secret
     shows 'kubectl -n tag describe *|' watched tag
@@ -159,7 +161,6 @@ fi
 viewed() { kubectl get --raw "/kontiki/v1/namespace-status?namespace=$1" --as viewer; }
 for name in unselected dump pending; do
     plays "$name" || continue
-    here create rolebinding viewer --clusterrole view --user viewer
     if [ "$name" = pending ]; then
         shows '*HelmReleaseStuck*' ends 3 kontiki status -n pending
         shows '*"healthy"*' viewed pending

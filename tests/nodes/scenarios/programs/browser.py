@@ -124,6 +124,8 @@ class Browser:
     def clipboard(self):
         parameters = {"permissions": ["clipboardReadWrite", "clipboardSanitizedWrite"]}
         self.call("/goog/cdp/execute", {"cmd": "Browser.grantPermissions", "params": parameters})
+        # Only a tab with the focus may read it.
+        self.call("/goog/cdp/execute", {"cmd": "Emulation.setFocusEmulationEnabled", "params": {"enabled": True}})
         return self.run("return navigator.clipboard.readText()")
 
     @contextlib.contextmanager
