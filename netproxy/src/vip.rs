@@ -10,7 +10,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::sync::Arc;
 
-use netlink_sys::protocols::NETLINK_ROUTE;
+use nix::libc::NETLINK_ROUTE;
 use nix::sys::socket::{AddressFamily, LinkAddr, MsgFlags, SockFlag, SockType, sendto, socket};
 
 pub(crate) use self::probe::is_answered;
@@ -242,8 +242,10 @@ fn icmpv6(hardware: [u8; 6], source: Ipv6Addr, group: Ipv6Addr, mut message: Vec
 /// The checksum of the internet protocols. `bytes` has an even length.
 fn checksum(bytes: &[u8]) -> u16 {
     let words = bytes
-        .chunks_exact(2)
-        .map(|word| u32::from(u16::from_be_bytes([word[0], word[1]])));
+        .as_chunks()
+        .0
+        .iter()
+        .map(|word| u32::from(u16::from_be_bytes(*word)));
 
     let mut sum: u32 = words.sum();
 

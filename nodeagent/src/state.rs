@@ -456,7 +456,7 @@ mod tests {
             }
         };
 
-        for number in state.all::<Note>("").expect("readable").len() as u64 + 1.. {
+        for number in state.all::<Note>("").expect("readable").len() as u64 + 1..=u64::MAX {
             state
                 .write(&full_key::<Note>(&format!("{number:09}")), Some(&Note(number)))
                 .expect("written");

@@ -188,9 +188,7 @@ impl ImportArgs {
     fn translated(&self, report: &ImportReport) -> Result<Option<String>, Failure> {
         let is_present = |path: &&Path| path.exists() || path.with_added_extension("d").exists();
 
-        let usual = Some(Path::new(K3S_CONFIG))
-            .filter(|_| report.is_k3s)
-            .filter(is_present);
+        let usual = report.is_k3s.then_some(Path::new(K3S_CONFIG)).filter(is_present);
 
         let Some(path) = self.k3s_config.as_deref().or(usual).filter(|_| self.check) else {
             return Ok(None);

@@ -193,7 +193,7 @@ impl DataGenerator {
         let mut content = vec![0; bytes];
 
         for number in numbers {
-            for word in content.chunks_exact_mut(8) {
+            for word in content.as_chunks_mut::<8>().0 {
                 self.0 ^= self.0 << 13;
                 self.0 ^= self.0 >> 7;
                 self.0 ^= self.0 << 17;

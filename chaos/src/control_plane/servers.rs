@@ -115,7 +115,7 @@ impl ApiServers for SimApiServers {
 
 /// Starts an API server whenever the computer has booted.
 async fn serve(computer: SimComputer, serving: watch::Sender<RunningApiServer>, is_fenced: bool) {
-    for start in 0.. {
+    for start in 0..=u64::MAX {
         let store = computer.booted().await;
 
         let config = ApiServerConfig {

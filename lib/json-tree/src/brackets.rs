@@ -83,12 +83,12 @@ pub(crate) fn punctuation<const COMMAS: bool, T>(
             }
         };
 
-        let is = |bytes: u8x16, byte: u8| bytes.cmp_eq(u8x16::new([byte; 16]));
+        let is = |bytes: u8x16, byte: u8| bytes.simd_eq(u8x16::splat(byte));
         let mut backslashes = bits(block, |bytes| is(bytes, b'\\')) & !escaped;
         let mut last_escapes = 0;
 
         while backslashes != 0 {
-            let first = backslashes & backslashes.wrapping_neg();
+            let first = backslashes.isolate_lowest_one();
             escaped |= first << 1;
             last_escapes = first >> 63;
             backslashes &= !(first | first << 1);
@@ -107,7 +107,7 @@ pub(crate) fn punctuation<const COMMAS: bool, T>(
 
         let mut marks = !strings
             & bits(block, |bytes| {
-                let curly = bytes | u8x16::new([0x20; 16]);
+                let curly = bytes | u8x16::splat(0x20);
                 let brackets = is(curly, b'{') | is(curly, b'}');
 
                 if COMMAS {
@@ -130,7 +130,7 @@ pub(crate) fn punctuation<const COMMAS: bool, T>(
 /// One bit for each byte that passes a test.
 #[inline]
 fn bits(block: &[u8; BLOCK], test: impl Fn(u8x16) -> u8x16) -> u64 {
-    let part = |bytes: &[u8; 16]| u64::from(test(u8x16::new(*bytes)).move_mask().cast_unsigned());
+    let part = |bytes: &[u8; 16]| u64::from(test(u8x16::from_array(*bytes)).to_bitmask());
 
     block
         .as_chunks()

@@ -129,8 +129,9 @@ impl JsonKey {
         let length = name.text.len() + 3;
 
         let half = |half: usize| {
-            let [own, other] = [&name.printed, block].map(|bytes| u8x16::new(bytes.as_chunks().0[half]));
-            own.cmp_eq(other).move_mask()
+            let [own, other] =
+                [&name.printed, block].map(|bytes| u8x16::from_array(bytes.as_chunks().0[half]));
+            own.simd_eq(other).to_bitmask()
         };
 
         let equal = half(0) | half(1) << 16;

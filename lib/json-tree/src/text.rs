@@ -55,10 +55,10 @@ fn plain_end_of_tail(text: &[u8], at: usize) -> usize {
 /// One bit for each byte that a string has to escape.
 #[inline]
 fn specials(block: [u8; 16]) -> u32 {
-    let block = u8x16::new(block);
-    let controls = block.min(u8x16::new([0x1f; 16])).cmp_eq(block);
-    let found = block.cmp_eq(u8x16::new([b'"'; 16])) | block.cmp_eq(u8x16::new([b'\\'; 16])) | controls;
-    found.move_mask().cast_unsigned()
+    let block = u8x16::from_array(block);
+    let controls = block.min(u8x16::splat(0x1f)).simd_eq(block);
+    let found = block.simd_eq(u8x16::splat(b'"')) | block.simd_eq(u8x16::splat(b'\\')) | controls;
+    found.to_bitmask()
 }
 
 /// Whether a text needs no escape. A short text fills a block with parts that overlap.

@@ -20,5 +20,5 @@ pub fn attachment_name(driver: &str, handle: &str, node: &str) -> String {
 
 /// A form of any text that is valid in names of objects and files.
 pub fn digest(text: &str) -> String {
-    format!("{:x}", Sha256::digest(text))
+    hex::encode(Sha256::digest(text))
 }

@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 
 use json_tree::Value;
-use netlink_sys::protocols::NETLINK_ROUTE;
+use nix::libc::NETLINK_ROUTE;
 
 use super::fault::HostFault;
 use crate::kernel::addresses::{self, DeviceIndex, send_one};

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::Path;
 
-use netlink_sys::protocols::NETLINK_ROUTE;
+use nix::libc::NETLINK_ROUTE;
 use nix::sched::{CloneFlags, unshare};
 
 use super::fault::HostFault;

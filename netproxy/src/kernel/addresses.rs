@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::io;
 use std::net::IpAddr;
 
-use netlink_sys::protocols::NETLINK_ROUTE;
-use netlink_sys::{AsyncSocket, AsyncSocketExt, SocketAddr, TokioSocket};
+use netlink_sys::{AsyncSocket, AsyncSocketExt, Socket, SocketAddr, TokioSocket};
+use nix::libc::NETLINK_ROUTE;
 
 use super::netlink::{Netlink, NetlinkBody, NetlinkRequest, attribute, messages, number};
 
@@ -320,15 +320,15 @@ impl AddressWatch {
     /// # Errors
     /// The kernel rejected the subscription.
     pub fn open(ignored: Option<DeviceIndex>) -> io::Result<Self> {
-        let mut socket = TokioSocket::new(NETLINK_ROUTE)?;
-        socket.socket_mut().bind(&SocketAddr::new(0, 0))?;
+        let socket = Socket::new(NETLINK_ROUTE)?;
+        socket.bind(&SocketAddr::new(0, 0))?;
 
         for group in GROUPS {
-            socket.socket_mut().add_membership(group)?;
+            socket.add_membership(group)?;
         }
 
         Ok(Self {
-            socket,
+            socket: TokioSocket::from_socket(socket)?,
             filter: AddressFilter {
                 ignored,
                 known: BTreeSet::new(),
@@ -364,7 +364,7 @@ impl AddressFilter {
 
         for message in messages(bytes) {
             is_news |= match message.map(|message| (message.header.message_type, message.payload)) {
-                Ok((kind, NetlinkPayload::InnerMessage(raw))) => self.is_news(kind, &raw.body),
+                Ok((kind, NetlinkPayload::InnerMessage(raw))) => self.is_news(kind, raw.payload()),
                 _ => true,
             };
         }

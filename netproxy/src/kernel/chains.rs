@@ -6,7 +6,7 @@
 use std::io::{self, ErrorKind};
 
 use netlink_packet_core::{NLM_F_CREATE, NLM_F_EXCL, NLM_F_NONREC};
-use netlink_sys::protocols::NETLINK_NETFILTER;
+use nix::libc::NETLINK_NETFILTER;
 
 use super::netlink::{Netlink, NetlinkBody, NetlinkRequest, attribute};
 use super::tables::{BEGIN, END, SUBSYSTEM, batch_message, in_table};

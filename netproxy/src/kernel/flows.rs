@@ -6,7 +6,7 @@
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 
-use netlink_sys::protocols::NETLINK_NETFILTER;
+use nix::libc::NETLINK_NETFILTER;
 
 use super::netlink::{Netlink, NetlinkBody, NetlinkRequest, attribute};
 use crate::diff::{UdpBackends, UdpTarget};

@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 
-use netlink_sys::protocols::{NETLINK_GENERIC, NETLINK_ROUTE};
+use nix::libc::{NETLINK_GENERIC, NETLINK_ROUTE};
 
 use super::addresses::{self, DeviceIndex, is_link_local};
 use super::netlink::{Netlink, NetlinkRequest};

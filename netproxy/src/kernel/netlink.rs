@@ -7,8 +7,8 @@
 use std::io;
 
 use netlink_packet_core::{
-    DefaultNla, Emitable, NLM_F_ACK, NLM_F_DUMP, NLM_F_REQUEST, NetlinkDeserializable, NetlinkHeader,
-    NetlinkMessage, NetlinkPayload, NetlinkSerializable, NlasIterator,
+    DefaultMessage, DefaultNla, Emitable as _, NLM_F_ACK, NLM_F_DUMP, NLM_F_REQUEST, NetlinkHeader,
+    NetlinkMessage, NetlinkPayload, Nla as _, NlasIterator,
 };
 use netlink_sys::{Socket, SocketAddr};
 
@@ -40,12 +40,12 @@ impl Netlink {
     ///
     /// # Errors
     /// The kernel does not support the protocol.
-    pub fn open(protocol: isize) -> io::Result<Self> {
-        let mut socket = Socket::new(protocol)?;
+    pub fn open(protocol: i32) -> io::Result<Self> {
+        let socket = Socket::new(protocol)?;
         socket.bind_auto()?;
         socket.connect(&SocketAddr::new(0, 0))?;
         socket.set_cap_ack(true)?;
-        socket.set_non_blocking(true)?;
+        socket.set_nonblocking(true)?;
 
         Ok(Self {
             socket,
@@ -56,7 +56,7 @@ impl Netlink {
 
     /// Asks the kernel to list only the objects that match the header of a request. An old one lists all.
     pub fn filter_lists(&mut self) {
-        let _ = self.socket.set_netlink_get_strict_chk(true);
+        let _ = self.socket.set_netlink_strict_chk(true);
     }
 
     /// Returns the number of bytes sent.
@@ -88,7 +88,11 @@ impl Netlink {
                 if let (NetlinkPayload::Error(error), Some(response)) =
                     (message.payload, responses.get_mut(at))
                 {
-                    *response = Some(error.code.map_or(Ok(()), |_| Err(error.to_io())));
+                    *response = Some(if error.is_ack() {
+                        Ok(())
+                    } else {
+                        Err(error.to_io())
+                    });
                 }
             })?;
 
@@ -124,7 +128,7 @@ impl Netlink {
 
         self.receive(|message| {
             if let NetlinkPayload::Error(error) = message.payload
-                && error.code.is_some()
+                && !error.is_ack()
             {
                 rejection.get_or_insert_with(|| error.to_io());
             }
@@ -146,8 +150,8 @@ impl Netlink {
         let mut rejection = None;
 
         self.receive(|message| match message.payload {
-            NetlinkPayload::InnerMessage(RawMessage { body, .. }) => payloads.push(body),
-            NetlinkPayload::Error(error) if error.code.is_some() => rejection = Some(error.to_io()),
+            NetlinkPayload::InnerMessage(inner) => payloads.push(inner.payload().to_vec()),
+            NetlinkPayload::Error(error) if !error.is_ack() => rejection = Some(error.to_io()),
             _ => {}
         })?;
 
@@ -167,7 +171,7 @@ impl Netlink {
 
         match first.map(|message| message.payload) {
             Some(NetlinkPayload::InnerMessage(_)) => Ok(true),
-            Some(NetlinkPayload::Error(error)) if error.code.is_some() => Err(error.to_io()),
+            Some(NetlinkPayload::Error(error)) if !error.is_ack() => Err(error.to_io()),
             _ => Ok(false),
         }
     }
@@ -178,16 +182,10 @@ impl Netlink {
         header.sequence_number = self.sequence;
         header.flags = NLM_F_REQUEST | request.flags | flags;
 
-        let raw = RawMessage {
-            kind: request.kind,
-            body: request.body.clone(),
-        };
-
-        let mut message = NetlinkMessage::new(header, NetlinkPayload::InnerMessage(raw));
-        message.finalize();
-        let start = bytes.len();
-        bytes.resize(start + message.buffer_len().next_multiple_of(4), 0);
-        message.serialize(&mut bytes[start..]);
+        let inner = DefaultMessage::new(request.kind, request.body.clone());
+        let message = NetlinkMessage::new(header, NetlinkPayload::InnerMessage(inner));
+        message.emit(bytes).expect("a request is smaller than 4 GiB");
+        bytes.resize(bytes.len().next_multiple_of(4), 0);
     }
 
     fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
@@ -201,7 +199,7 @@ impl Netlink {
 
     /// Passes all waiting messages to `take`. The kernel produces the next part of a long response when the previous
     /// one is read, so the response is complete when no message is waiting.
-    fn receive(&mut self, mut take: impl FnMut(NetlinkMessage<RawMessage>)) -> io::Result<()> {
+    fn receive(&mut self, mut take: impl FnMut(NetlinkMessage<DefaultMessage>)) -> io::Result<()> {
         loop {
             let bytes = match self.socket.recv_from_full() {
                 Ok((bytes, _)) => bytes,
@@ -217,7 +215,7 @@ impl Netlink {
 }
 
 /// Splits a datagram into messages.
-pub fn messages(bytes: &[u8]) -> impl Iterator<Item = io::Result<NetlinkMessage<RawMessage>>> {
+pub fn messages(bytes: &[u8]) -> impl Iterator<Item = io::Result<NetlinkMessage<DefaultMessage>>> {
     let mut rest = bytes;
 
     std::iter::from_fn(move || {
@@ -225,7 +223,7 @@ pub fn messages(bytes: &[u8]) -> impl Iterator<Item = io::Result<NetlinkMessage<
             return None;
         }
 
-        let message = NetlinkMessage::<RawMessage>::deserialize(rest).map_err(io::Error::other);
+        let message = NetlinkMessage::<DefaultMessage>::deserialize(rest).map_err(io::Error::other);
 
         let length = message
             .as_ref()
@@ -234,39 +232,6 @@ pub fn messages(bytes: &[u8]) -> impl Iterator<Item = io::Result<NetlinkMessage<
         rest = rest.get(length.next_multiple_of(4)..).unwrap_or_default();
         Some(message)
     })
-}
-
-/// A message with an undecoded payload.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct RawMessage {
-    kind: u16,
-    /// The payload after the netlink header.
-    pub body: Vec<u8>,
-}
-
-impl NetlinkSerializable for RawMessage {
-    fn message_type(&self) -> u16 {
-        self.kind
-    }
-
-    fn buffer_len(&self) -> usize {
-        self.body.len()
-    }
-
-    fn serialize(&self, buffer: &mut [u8]) {
-        buffer[..self.body.len()].copy_from_slice(&self.body);
-    }
-}
-
-impl NetlinkDeserializable for RawMessage {
-    type Error = std::convert::Infallible;
-
-    fn deserialize(header: &NetlinkHeader, payload: &[u8]) -> Result<Self, Self::Error> {
-        Ok(Self {
-            kind: header.message_type,
-            body: payload.to_vec(),
-        })
-    }
 }
 
 /// Builds a payload: the header of the netlink family, followed by attributes.
@@ -282,9 +247,9 @@ impl NetlinkBody {
     /// Adds an attribute.
     pub fn with(mut self, kind: u16, value: &[u8]) -> Self {
         let attribute = DefaultNla::new(kind, value.to_vec());
-        let start = self.0.len();
-        self.0.resize(start + attribute.buffer_len(), 0);
-        attribute.emit(&mut self.0[start..]);
+        attribute
+            .emit(&mut self.0)
+            .expect("an attribute is smaller than 64 KiB");
         self
     }
 
@@ -311,14 +276,9 @@ impl NetlinkBody {
 
 /// Returns the value of the first attribute with the type `kind`.
 pub fn attribute(attributes: &[u8], kind: u16) -> Option<&[u8]> {
-    let mut found = NlasIterator::new(attributes)
-        .flatten()
-        .filter(|attribute| attribute.kind() == kind);
-
-    let attribute = found.next()?;
-    let inner: &[u8] = attribute.into_inner();
-    let length = usize::from(u16::from_ne_bytes([inner[0], inner[1]]));
-    inner.get(4..length)
+    let mut all = NlasIterator::new(attributes).ok()?;
+    let found = all.find(|attribute| attribute.kind_bare() == kind)?;
+    Some(found.value())
 }
 
 /// Returns the value of an attribute that is a 32-bit number in the byte order of the machine.
@@ -355,8 +315,7 @@ mod tests {
 
     #[test]
     fn the_kernel_responds_to_requests() {
-        let mut netlink =
-            Netlink::open(netlink_sys::protocols::NETLINK_ROUTE).expect("every kernel supports rtnetlink");
+        let mut netlink = Netlink::open(nix::libc::NETLINK_ROUTE).expect("every kernel supports rtnetlink");
 
         const GET_LINK: u16 = 18;
 

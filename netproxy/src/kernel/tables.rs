@@ -3,7 +3,7 @@
 
 use std::io;
 
-use netlink_sys::protocols::NETLINK_NETFILTER;
+use nix::libc::NETLINK_NETFILTER;
 
 use super::netlink::{Netlink, NetlinkBody, NetlinkRequest, attribute};
 use super::nft::Nft;

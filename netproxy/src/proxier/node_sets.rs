@@ -2,7 +2,7 @@
 
 use std::io;
 
-use netlink_sys::protocols::NETLINK_ROUTE;
+use nix::libc::NETLINK_ROUTE;
 
 use crate::compile::nftables::{ClusterNetworks, NftTransaction, NodeAddress, node_objects};
 use crate::kernel::DeviceIndex;

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::net::IpAddr;
 
-use netlink_sys::protocols::NETLINK_ROUTE;
+use nix::libc::NETLINK_ROUTE;
 
 use super::reach::{PodRoute, PodTransport};
 use super::table::{KernelRouteTable, REPLIES, TunnelDevices};

@@ -3,7 +3,7 @@
 use std::io;
 use std::net::IpAddr;
 
-use netlink_sys::protocols::NETLINK_ROUTE;
+use nix::libc::NETLINK_ROUTE;
 
 use crate::kernel::netlink::{Netlink, NetlinkRequest, attribute, number};
 use crate::model::IpRange;

@@ -447,7 +447,7 @@ impl Drop for TemporaryLease {
 }
 
 pub fn digest(hash: Sha256) -> String {
-    format!("sha256:{:x}", hash.finalize())
+    format!("sha256:{}", hex::encode(hash.finalize()))
 }
 
 /// Turns an error with this code into `None`.

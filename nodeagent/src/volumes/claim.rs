@@ -197,7 +197,7 @@ async fn of_copy(request: VolumeSetupRequest<'_>, place: &Dataset) -> Result<(),
 
     // Another volume of the pod may have the same claim.
     if !files.is_mounted()? {
-        let writer = Some(request.pod).filter(|_| !only_reads(&request));
+        let writer = (!only_reads(&request)).then_some(request.pod);
 
         if place.dataset_id.is_some() {
             expansion::await_ending_pods(&request, &lock, &volume, |other| has_mounted(&request, other))

@@ -53,7 +53,7 @@ impl RestoreTarget {
         let (at, revision) = match self {
             Self::Latest => (None, None),
             Self::Time(time) => (Some(time), None),
-            Self::Revision(revision) => (Some(recorded), Some(revision).filter(|_| named.is_none())),
+            Self::Revision(revision) => (Some(recorded), named.is_none().then_some(revision)),
         };
 
         restore_plan::RestorePoint { at, revision, named }

@@ -203,7 +203,7 @@ impl<'a> NodeImageClient<'a> {
             .bytes(self.open(digest, None).await?, manifest::BYTES_MAX as usize)
             .await?;
 
-        if format!("sha256:{:x}", Sha256::digest(&bytes)) != digest {
+        if format!("sha256:{}", hex::encode(Sha256::digest(&bytes))) != digest {
             return Err(self.failure(format!("what it has sent is not {digest}")));
         }
 

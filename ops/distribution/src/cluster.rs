@@ -256,7 +256,7 @@ impl RevisionObjects {
 
 /// 128 bits of SHA-256, as a part of a name.
 pub(crate) fn hash(text: &str) -> String {
-    let mut hash = format!("{:x}", Sha256::digest(text));
+    let mut hash = hex::encode(Sha256::digest(text));
     hash.truncate(32);
     hash
 }

@@ -459,7 +459,7 @@ impl ManifestWalk<'_> {
             .map_err(|why| invalid(&config.digest, &why.to_string()))?;
 
         self.platforms
-            .extend(Some(parsed.platform.name()).filter(|_| parsed.platform.os == "linux"));
+            .extend((parsed.platform.os == "linux").then(|| parsed.platform.name()));
 
         Ok(())
     }

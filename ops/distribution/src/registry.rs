@@ -211,7 +211,7 @@ impl DigestResolver {
         // A proxy may respond with a page of its own.
         let root = manifest::ImageManifest::parse(&bytes)
             .map_err(|why| DigestError::Unavailable(why.to_string()))?;
-        let digest = format!("sha256:{:x}", Sha256::digest(&bytes));
+        let digest = format!("sha256:{}", hex::encode(Sha256::digest(&bytes)));
 
         let entries = root
             .parts
@@ -575,7 +575,7 @@ mod tests {
 
         // The digest in the header counts only if its manifest was read before.
         let claimed = format!("sha256:{}", "a".repeat(64));
-        let digest = format!("sha256:{:x}", Sha256::digest(INDEX));
+        let digest = format!("sha256:{}", hex::encode(Sha256::digest(INDEX)));
 
         let found = |login| DigestResolution::Found {
             digest: digest.clone(),

@@ -455,7 +455,7 @@ impl<'a> ImageReader<'a> {
             (self.progress)(self.verified_bytes);
         }
 
-        let digest = format!("sha256:{:x}", hash.finalize());
+        let digest = format!("sha256:{}", hex::encode(hash.finalize()));
         self.digests.insert(key, digest.clone());
         Ok(digest)
     }
@@ -560,7 +560,7 @@ fn index(name: &str, manifests: &[OciDescriptor]) -> Result<(String, EntryConten
 }
 
 pub(crate) fn digest_of(bytes: &[u8]) -> String {
-    format!("sha256:{:x}", Sha256::digest(bytes))
+    format!("sha256:{}", hex::encode(Sha256::digest(bytes)))
 }
 
 fn compression_of(content: &EntryContent) -> Result<Compression, ArchiveError> {

@@ -63,8 +63,8 @@ impl StateHash {
     pub fn to_bytes(self) -> [u8; 32] {
         let mut bytes = [0; 32];
 
-        for (chunk, lane) in bytes.chunks_exact_mut(8).zip(self.0) {
-            chunk.copy_from_slice(&lane.to_le_bytes());
+        for (chunk, lane) in bytes.as_chunks_mut().0.iter_mut().zip(self.0) {
+            *chunk = lane.to_le_bytes();
         }
 
         bytes

@@ -5,8 +5,6 @@
 //! The run fails if a result differs from its row, in either direction, if the tests have left something on the node,
 //! or if the deleted cluster has left something on the machine.
 
-#![expect(clippy::print_stdout, reason = "the report is the output of this program")]
-
 mod coverage;
 mod leftovers;
 mod list;

@@ -88,12 +88,15 @@ impl<'a> YamlReader<'a> {
     fn next(&mut self) -> Result<(Event<'a>, Span), String> {
         loop {
             match self.parser.next_event() {
-                None => return Ok((Event::StreamEnd, Span::empty(Marker::new(0, 1, 0)))),
+                None => return Ok((Event::stream_end(), Span::empty(Marker::new(0, 1, 0)))),
                 Some(Err(error)) => {
                     self.error_line = Some(error.marker().line());
                     return Err(go_message(&error));
                 }
-                Some(Ok((Event::StreamStart | Event::DocumentStart(..) | Event::Anchor(..), _))) => {}
+                Some(Ok((
+                    Event::StreamStart { .. } | Event::DocumentStart { .. } | Event::Anchor { .. },
+                    _,
+                ))) => {}
                 Some(Ok(event)) => return Ok(event),
             }
         }
@@ -101,14 +104,20 @@ impl<'a> YamlReader<'a> {
 
     fn document(&mut self) -> Result<Tree, String> {
         match self.next()? {
-            (Event::StreamEnd | Event::DocumentEnd, _) => Ok(Tree::Null),
+            (Event::StreamEnd { .. } | Event::DocumentEnd { .. }, _) => Ok(Tree::Null),
             (event, _) => self.value(event),
         }
     }
 
     fn value(&mut self, event: Event<'a>) -> Result<Tree, String> {
         match event {
-            Event::Scalar(text, style, anchor, tag) => {
+            Event::Scalar {
+                value: text,
+                style,
+                anchor_id: anchor,
+                tag,
+                ..
+            } => {
                 self.document.scalar(self.depth, text.len()).map_err(too_large)?;
 
                 let tree = match scalar(&text, style, tag.as_deref()) {
@@ -118,14 +127,20 @@ impl<'a> YamlReader<'a> {
 
                 Ok(self.anchored(anchor, tree))
             }
-            Event::Alias(anchor) => self.alias(anchor),
-            Event::SequenceStart(_, anchor, _) => {
+            Event::Alias {
+                anchor_id: anchor, ..
+            } => self.alias(anchor),
+            Event::SequenceStart {
+                anchor_id: anchor, ..
+            } => {
                 self.deeper()?;
                 let items = self.sequence()?;
                 self.depth -= 1;
                 Ok(self.anchored(anchor, items))
             }
-            Event::MappingStart(_, anchor, _) => {
+            Event::MappingStart {
+                anchor_id: anchor, ..
+            } => {
                 self.deeper()?;
                 let object = self.mapping()?;
                 self.depth -= 1;
@@ -171,7 +186,7 @@ impl<'a> YamlReader<'a> {
 
         loop {
             match self.next()? {
-                (Event::SequenceEnd, _) => return Ok(Tree::Array(items)),
+                (Event::SequenceEnd { .. }, _) => return Ok(Tree::Array(items)),
                 (event, _) => items.push(self.value(event)?),
             }
         }
@@ -184,17 +199,21 @@ impl<'a> YamlReader<'a> {
         loop {
             let (event, _) = self.next()?;
 
-            if matches!(event, Event::MappingEnd) {
+            if matches!(event, Event::MappingEnd { .. }) {
                 break;
             }
 
-            let merge = matches!(&event, Event::Scalar(text, ScalarStyle::Plain, _, None) if text == "<<");
+            let merge = matches!(&event, Event::Scalar { value, style: ScalarStyle::Plain { .. }, tag: None, .. } if value == "<<");
 
             // A key is no value of the result.
             let key = match event {
-                Event::Scalar(text, style, anchor, tag) => {
-                    self.anchored(anchor, scalar(&text, style, tag.as_deref()))
-                }
+                Event::Scalar {
+                    value: text,
+                    style,
+                    anchor_id: anchor,
+                    tag,
+                    ..
+                } => self.anchored(anchor, scalar(&text, style, tag.as_deref())),
                 other => self.value(other)?,
             };
 
@@ -268,7 +287,7 @@ fn scalar(text: &str, style: ScalarStyle, tag: Option<&Tag>) -> Tree {
     match tagged {
         Some("str") => Tree::String(text.to_owned()),
         Some(_) => plain(text),
-        None if style == ScalarStyle::Plain => plain(text),
+        None if matches!(style, ScalarStyle::Plain { .. }) => plain(text),
         None => Tree::String(text.to_owned()),
     }
 }

@@ -463,7 +463,7 @@ impl<'a> ManagerRecord<'a> {
             Some(subresource),
         ];
 
-        let mut members: SmallVec<[(JsonKey, Tree); 7]> = SmallVec::new();
+        let mut members: SmallVec<(JsonKey, Tree), 7> = SmallVec::new();
 
         for (key, text) in KEYS.iter().zip(texts.into_iter().chain([time.or(Some(""))])) {
             let value = match text {

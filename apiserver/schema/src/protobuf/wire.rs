@@ -189,7 +189,7 @@ pub(super) fn end(out: &mut Vec<u8>, start: usize) {
         return;
     }
 
-    let mut prefix: SmallVec<[u8; 10]> = SmallVec::new();
+    let mut prefix: SmallVec<u8, 10> = SmallVec::new();
     let mut rest = length;
 
     while rest >= 0x80 {

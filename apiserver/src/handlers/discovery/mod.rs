@@ -45,11 +45,11 @@ type PageResult = Result<ApiResponse, PageError>;
 
 /// A failure on its way through the router. The chain shows and records it like that of a resource.
 #[derive(Clone)]
-struct PageError(ApiError);
+struct PageError(Box<ApiError>);
 
 impl From<ApiError> for PageError {
     fn from(error: ApiError) -> Self {
-        Self(error)
+        Self(Box::new(error))
     }
 }
 
@@ -72,7 +72,7 @@ pub(crate) async fn serve(context: &RequestContext) -> ApiResult<ApiResponse> {
     let Ok(mut reply) = ROUTES.clone().oneshot(request).await;
 
     match reply.extensions_mut().remove() {
-        Some(PageError(error)) => Err(error),
+        Some(PageError(error)) => Err(*error),
         None => Ok(reply),
     }
 }
@@ -124,7 +124,7 @@ fn routes() -> Router {
             .route(&format!("/{word}/{{*check}}"), any(health_checks));
     }
 
-    router.fallback(async || PageError(ApiError::NoSuchPage))
+    router.fallback(async || PageError::from(ApiError::NoSuchPage))
 }
 
 async fn index(Extension(context): Extension<RequestContext>) -> ApiResponse {
@@ -199,7 +199,7 @@ async fn group_version(
     }
 
     if !context.catalog.has_group(&group) {
-        return Err(PageError(ApiError::NoSuchPage));
+        return Err(PageError::from(ApiError::NoSuchPage));
     }
 
     let document = documents::group_version(&context.catalog, &group, &version);
@@ -219,7 +219,7 @@ async fn openapi_v3(
     Path(document): Path<String>,
 ) -> PageResult {
     if document.ends_with('/') {
-        return Err(PageError(ApiError::NoSuchPage));
+        return Err(PageError::from(ApiError::NoSuchPage));
     }
 
     Ok(openapi::v3(&context, &document)?)
@@ -247,7 +247,9 @@ async fn version(Extension(context): Extension<RequestContext>) -> PageResult {
         });
 
     if !json {
-        return Err(PageError(ApiError::NoRepresentation("application/json".into())));
+        return Err(PageError::from(ApiError::NoRepresentation(
+            "application/json".into(),
+        )));
     }
 
     let version = json!({
@@ -441,7 +443,7 @@ async fn jwks(Extension(context): Extension<RequestContext>) -> PageResult {
     let fits = |clause: &str| matches!(clause.split(';').next().unwrap_or_default().trim(), "*/*" | MEDIA);
 
     if !accept.is_empty() && !accept.split(',').any(fits) {
-        return Err(PageError(ApiError::NoRepresentation(MEDIA.into())));
+        return Err(PageError::from(ApiError::NoRepresentation(MEDIA.into())));
     }
 
     context.signing_key().await?;

@@ -26,7 +26,7 @@ pub(super) struct UnsentObjects {
 /// Why no further object is sent.
 pub(super) enum SendInterruption {
     ClientGone,
-    NoMemory(ApiError),
+    NoMemory(Box<ApiError>),
 }
 
 pub(super) fn stored_bytes<'a>(entries: impl IntoIterator<Item = &'a Arc<Entry>>) -> usize {
@@ -80,7 +80,8 @@ impl UnsentObjects {
         loop {
             if Instant::now() >= self.count_at {
                 context.initial_seats.iter().for_each(|seats| seats.release());
-                self.count(context).map_err(SendInterruption::NoMemory)?;
+                self.count(context)
+                    .map_err(|error| SendInterruption::NoMemory(Box::new(error)))?;
                 self.count_at = Instant::now() + COUNT_PAUSE;
             }
 

@@ -253,7 +253,8 @@ impl Map {
     /// Like [`Map::insert`], without the allocation of a `String`.
     pub fn put(&mut self, key: JsonKey, value: Value) -> Option<Value> {
         let (place, is_new) = self.place(key);
-        Some(std::mem::replace(place, value)).filter(|_| !is_new)
+        let previous = std::mem::replace(place, value);
+        (!is_new).then_some(previous)
     }
 
     /// The place of a key, which may be missing.

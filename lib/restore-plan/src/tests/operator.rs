@@ -290,7 +290,7 @@ impl Operator {
         };
 
         let moment = RestorePoint {
-            named: Some(named).filter(|_| self.bug != Some(Bug::IgnoresTheName)),
+            named: (self.bug != Some(Bug::IgnoresTheName)).then_some(named),
             ..RestorePoint::default()
         };
 

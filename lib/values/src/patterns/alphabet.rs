@@ -30,7 +30,7 @@ impl Alphabet {
         }
 
         if program.looks.contains_anchor_line() {
-            ranges.extend([b'\n', b'\r'].map(|end| [(end.into(), end.into())]));
+            ranges.extend(b"\n\r".map(|end| [(end.into(), end.into())]));
         }
 
         let ascii_word = program.looks.contains_word().then(|| CharSet::ascii(ASCII_WORD));

@@ -54,7 +54,7 @@ pub fn name_of(kind: PlanInputKind, key: &ObjectKey) -> String {
         return INGRESS.to_owned();
     }
 
-    let hash = format!("{:x}", Sha256::digest(key.to_string()));
+    let hash = hex::encode(Sha256::digest(key.to_string()));
 
     format!(
         "{}-{:.36}-{hash:.16}",

@@ -93,8 +93,7 @@ fn object(name: &str, owner: &str, bytes: impl Into<mvcc::ObjectBytes>) -> Store
 }
 
 fn noise(seed: impl std::fmt::Debug, len: usize) -> String {
-    let blocks =
-        (0..len.div_ceil(64)).map(|block| format!("{:x}", Sha256::digest(format!("{seed:?} {block}"))));
+    let blocks = (0..len.div_ceil(64)).map(|block| hex::encode(Sha256::digest(format!("{seed:?} {block}"))));
 
     blocks.into_iter().collect::<String>()[..len].to_owned()
 }
@@ -431,7 +430,7 @@ fn the_largest_shared_object_and_the_next_size_are_read_back() {
     let mut state = raised();
 
     for (len, is_shared) in [(65_535, true), (65_536, false)] {
-        for last in [b'1', b'2'] {
+        for last in *b"12" {
             let text = [vec![b'x'; len - 1], vec![last]].concat();
             run(&mut state, WriteOperation::Put(object("a", "o", text.clone())));
             assert_eq!(*state.view().entries().next().unwrap().object.bytes.read(), *text);

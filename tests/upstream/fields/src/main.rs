@@ -3,8 +3,6 @@
 //! Upstream's etcd and kube-apiserver come from the folder in the variable `UPSTREAM`. Without it, the answers are
 //! compared with upstream's recorded answers, as in the test.
 
-#![expect(clippy::print_stdout, reason = "the report is the output of this program")]
-
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Instant;

@@ -60,8 +60,8 @@ pub fn yaml_file(text: &str, numbers: YamlNumbers) -> Result<Tree, YamlFileError
 fn next_document(reader: &mut YamlReader<'_>) -> Result<Option<(Tree, usize)>, String> {
     loop {
         match reader.next()? {
-            (Event::StreamEnd, _) => return Ok(None),
-            (Event::DocumentEnd, _) => {}
+            (Event::StreamEnd { .. }, _) => return Ok(None),
+            (Event::DocumentEnd { .. }, _) => {}
             (event, span) => return Ok(Some((reader.value(event)?, span.start.line()))),
         }
     }

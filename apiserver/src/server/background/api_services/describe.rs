@@ -143,7 +143,7 @@ async fn described(
         discovery::part(&whole, &format!("/{own}/"))
     });
 
-    let hash = format!("{:X}", Sha256::digest(part.to_string()));
+    let hash = hex::encode_upper(Sha256::digest(part.to_string()));
     let known = service.described().filter(|known| known.hash == hash);
     let adapted = || discovery::adapted(&discovery::built_in(catalog), part, &service.name);
     let openapi_v2 = known.map_or_else(adapted, |known| known.openapi_v2.clone());
