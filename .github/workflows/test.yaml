@@ -17,7 +17,7 @@ jobs:
     runs-on: ubuntu-24.04
     # The tests install Debian's packages, and create namespaces and cgroups.
     container:
-      image: rust:1-bookworm
+      image: python:3.15-bookworm
       # Nodes load modules, and keep their overlays in /tmp, which therefore must not be one itself.
       options: --privileged --init --volume /dev:/dev --volume /lib/modules:/lib/modules:ro --volume /tmp
     timeout-minutes: 240
@@ -33,5 +33,10 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
+      # Installs rustup, which takes the version from rust-toolchain.toml.
+      - uses: dtolnay/rust-toolchain@stable
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 26
       - run: ./x test
       - run: ./x test system

@@ -86,7 +86,7 @@ def cpu_times() -> dict[str, float]:
 
 
 @contextmanager
-def cpu_rows(name: str, factor: float) -> Generator[None, None, None]:
+def cpu_rows(name: str, factor: float) -> Generator[None]:
     before = cpu_times()
     yield
     for part, after in cpu_times().items():

@@ -25,7 +25,7 @@ class Pattern:
     program: str
     prefix: str = ''
 
-    def covers(self, other: 'Pattern') -> bool:
+    def covers(self, other: Pattern) -> bool:
         return self.program in ('*', other.program) and other.prefix.startswith(self.prefix)
 
     def filterset(self) -> str:

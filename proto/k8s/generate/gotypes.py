@@ -23,18 +23,18 @@ class Named:
 
 @dataclass(frozen=True)
 class Pointer:
-    element: 'Type'
+    element: Type
 
 
 @dataclass(frozen=True)
 class Slice:
-    element: 'Type'
+    element: Type
 
 
 @dataclass(frozen=True)
 class Map:
-    key: 'Type'
-    element: 'Type'
+    key: Type
+    element: Type
 
 
 Type = Named | Pointer | Slice | Map

@@ -60,7 +60,7 @@ def generate(release: Release, served: dict[str, list[Row]]) -> dict[str, list[R
             'proto-fields.tsv': message_rows(source, structs, served['proto-fields.tsv'])}
 
 
-def message_rows(source: 'MarkedTypes', structs: set[Named], served: list[Row]) -> list[Row]:
+def message_rows(source: MarkedTypes, structs: set[Named], served: list[Row]) -> list[Row]:
     """Returns the new fields of the messages of these structs, and of those that they embed."""
     known = {row[:3] for row in served}
     embedded = {owner for struct in structs for owner, _ in source.json_fields(struct) if source.has(owner)}

@@ -20,7 +20,7 @@ class Release:
         self.version, self.modules = version, modules
 
     @classmethod
-    def in_tree(cls, version: str, tree: Path) -> 'Release':
+    def in_tree(cls, version: str, tree: Path) -> Release:
         """Uses a checkout or an unpacked source archive of Kubernetes."""
         return cls(version, {MAIN_MODULE: tree} | {module: tree / 'staging/src' / module for module in STAGED_MODULES})
 

@@ -27,7 +27,7 @@ UNUSED, KEPT, OWNER = (f'kontiki.local/{name}' for name in ('unused-volumes', 'd
 
 
 def timestamp(days_ago=0):
-    time = datetime.datetime.now(datetime.timezone.utc) - datetime.timedelta(days=days_ago)
+    time = datetime.datetime.now(datetime.UTC) - datetime.timedelta(days=days_ago)
     return time.strftime('%Y-%m-%dT%H:%M:%SZ')
 
 

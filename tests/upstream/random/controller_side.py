@@ -48,7 +48,7 @@ class ControllerPlane:
         self.beating = threading.Thread(target=self.beat)
         self.beating.start()
 
-    def open(self, name: str) -> 'ControllerSide':
+    def open(self, name: str) -> ControllerSide:
         side = ControllerSide(self, name)
         self.plays.add(side)
         return side

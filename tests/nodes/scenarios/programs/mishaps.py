@@ -24,7 +24,7 @@ import sys
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 
 from neighbor import delete_claims
 from operators import (
@@ -45,7 +45,7 @@ from operators import (
 )
 from wait import until
 
-NEVER = datetime.max.replace(tzinfo=timezone.utc)
+NEVER = datetime.max.replace(tzinfo=UTC)
 # One more than a node lists.
 NEIGHBOR_CLAIMS = 101
 SERVER = 'server-0'
@@ -58,7 +58,7 @@ NEARLY_FULL_BYTES = 220 << 20
 
 
 def now() -> datetime:
-    return datetime.now(timezone.utc)
+    return datetime.now(UTC)
 
 
 def parse_time(text: str) -> datetime:

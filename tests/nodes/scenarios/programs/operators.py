@@ -16,7 +16,7 @@ import sys
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 
 from states import Claim, Files, State
 from wait import until
@@ -325,7 +325,7 @@ def end_round(number):
     run('kubectl', 'create', 'configmap', f'round-{number}')
     asking = (KONTIKI, 'restore', f'configmap/round-{number}', '--from', BACKUPS, '--at', 'latest', '--dry-run')
     until(lambda: attempt(*asking).returncode == 0, PATIENCE, lambda: 'the archive lacks the round')
-    return Moment(datetime.now(timezone.utc).isoformat(), backup)
+    return Moment(datetime.now(UTC).isoformat(), backup)
 
 
 def rotate_the_keys():

@@ -4,11 +4,17 @@
   <groupId>kontiki</groupId>
   <artifactId>fabric8-check</artifactId>
   <version>0</version>
+  <prerequisites>
+    <maven>3.10.0</maven>
+  </prerequisites>
+  <properties>
+    <maven.compiler.release>25</maven.compiler.release>
+  </properties>
   <dependencies>
     <dependency>
       <groupId>io.fabric8</groupId>
       <artifactId>kubernetes-client</artifactId>
-      <version>7.9.0</version>
+      <version>8.0.0</version>
     </dependency>
   </dependencies>
 </project>
