@@ -3,8 +3,20 @@
 //! Upstream builds its error messages with these formats, so clients compare them byte by byte.
 
 use std::fmt::Write;
+use std::sync::LazyLock;
 
 use json_tree::Value;
+use regex_syntax::hir::{Class, ClassUnicode, HirKind};
+
+/// Kubernetes 1.36 is built with Go 1.26, which has Unicode 15.0.
+static PRINTABLE: LazyLock<ClassUnicode> = LazyLock::new(|| {
+    let parsed = regex_syntax::parse(r"[\pL\pM\pN\pP\pS&&\p{Age=15.0}]");
+
+    match parsed.expect("the feature unicode is enabled").into_kind() {
+        HirKind::Class(Class::Unicode(class)) => class,
+        _ => unreachable!("the pattern is a class"),
+    }
+});
 
 /// Formats a string like Go's `%q`: in double quotes, with Go's escapes.
 pub fn quote(text: &str) -> String {
@@ -81,19 +93,14 @@ pub fn aggregate(errors: &[String]) -> String {
 
 /// Returns whether Go's `unicode.IsPrint` accepts the character: letters, marks, numbers, punctuation, symbols and the
 /// ASCII space.
-///
-/// The answer comes from the Unicode tables of Rust's standard library. They are newer than those of Go 1.26 (Unicode 15.0),
-/// which does not print the characters that Unicode has added since.
 pub fn is_printable(character: char) -> bool {
     if character.is_ascii() {
         return matches!(character, ' '..='~');
     }
 
-    // `str::escape_debug` escapes unprintable characters, and a combining mark only if the string starts with it.
-    let mut buffer = [b'a'; 5];
-    let length = 1 + character.encode_utf8(&mut buffer[1..]).len();
-    let pair = std::str::from_utf8(&buffer[..length]).expect("an ASCII letter and an encoded character");
-    pair.escape_debug().count() == 2
+    let ranges = PRINTABLE.ranges();
+    let next = ranges.partition_point(|range| range.end() < character);
+    ranges.get(next).is_some_and(|range| range.start() <= character)
 }
 
 /// Encodes a value like Go's `json.Marshal`: without spaces, and with `<`, `>` and `&` escaped.
@@ -132,6 +139,7 @@ mod tests {
             // Spaces other than the ASCII one, format characters, unassigned and private ones.
             ("\u{85}\u{a0}\u{ad}\u{200b}", r#""\u0085\u00a0\u00ad\u200b""#),
             ("\u{2028}\u{3000}\u{feff}", r#""\u2028\u3000\ufeff""#),
+            ("\u{1fae8}\u{1fae9}", "\"\u{1fae8}\\U0001fae9\""),
             ("\u{378}\u{e000}", r#""\u0378\ue000""#),
             ("\u{e0001}\u{10ffff}", r#""\U000e0001\U0010ffff""#),
         ] {
