@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use anyhow::{Context, Result, bail, ensure};
-use tests::cluster::kontiki;
+use tests::cluster::{built, kontiki};
 use tests::local::LocalCluster;
 
 /// What a run prints that has broken no guarantee, but was too short for one of its operations.
@@ -32,14 +32,12 @@ fn run(scenario: &str, seconds: u32, flags: &[&str]) -> Result<()> {
         return Ok(());
     }
 
-    let test = std::env::current_exe()?;
-
-    // A test is target/PROFILE/deps/TEST.
-    let built = test.ancestors().nth(2).context("the folder of the profile")?;
+    let program = built("chaos")?;
+    let profile = program.parent().context("the folder of the profile")?;
     let seed = tests::random::seed() % 1_000_000_000;
 
     for factor in [1, 2, 4] {
-        let mut chaos = Command::new(built.join("chaos"));
+        let mut chaos = Command::new(&program);
 
         chaos.args([
             "run",
@@ -51,12 +49,9 @@ fn run(scenario: &str, seconds: u32, flags: &[&str]) -> Result<()> {
         chaos
             .args(flags)
             .arg("--out")
-            .arg(built.with_file_name(format!("chaos-short-{scenario}")));
+            .arg(profile.with_file_name(format!("chaos-short-{scenario}")));
 
-        let output = chaos
-            .env("KONTIKI", kontiki()?)
-            .output()
-            .context("cargo build -p chaos")?;
+        let output = chaos.env("KONTIKI", kontiki()?).output()?;
 
         let said = String::from_utf8_lossy(&[output.stderr, output.stdout].concat()).into_owned();
         eprintln!("{said}");

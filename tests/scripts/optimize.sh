@@ -6,7 +6,7 @@ cd "$(dirname "$0")/../.."
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 mkdir -p "$work"/{packaging/order,.ci,kontiki/src,benches/src}
-cp -r .cargo rust-toolchain.toml "$work"
+cp -R .cargo rust-toolchain.toml "$work"
 cp .ci/{lib,deps} "$work/.ci"
 cp packaging/optimize "$work/packaging"
 cd "$work"

@@ -20,15 +20,20 @@ pub fn kontiki() -> Result<PathBuf> {
         return Ok(std::path::absolute(path)?);
     }
 
+    built("kontiki")
+}
+
+/// A program of the workspace, in the profile of the running one.
+pub fn built(name: &str) -> Result<PathBuf> {
     let test = std::env::current_exe().context("the path of this test")?;
 
-    // A test is target/PROFILE/deps/TEST, a program target/PROFILE/PROGRAM.
-    let folders = test.ancestors().skip(1).take(2);
+    // A test is target/PROFILE/build/PACKAGE/HASH/out/TEST, a program target/PROFILE/PROGRAM.
+    let folders = test.ancestors().skip(1).take(5);
 
     folders
-        .map(|folder| folder.join("kontiki"))
-        .find(|binary| binary.exists())
-        .context("kontiki is not built beside this test: cargo build -p kontiki")
+        .map(|folder| folder.join(name))
+        .find(|binary| binary.is_file())
+        .with_context(|| format!("{name} is not built beside this test: cargo build -p {name}"))
 }
 
 /// The folder for clients and images: that of the variable `KONTIKI_CACHE`, or `kontiki` in the cache of the user.

@@ -281,7 +281,7 @@ unpack() {
     mount --bind /usr/local /run/usr/local
     mount -t overlay overlay -o "lowerdir=$KONTIKI_CACHE/hosts/$1/usr:/usr,upperdir=/run/usr/changes,workdir=/run/usr/work" /usr
     mount --bind /run/usr/local /usr/local
-    cp -r "$KONTIKI_CACHE/hosts/$1/etc/." /etc/
+    cp -R "$KONTIKI_CACHE/hosts/$1/etc/." /etc/
 }
 
 move_plugins() {

@@ -49,7 +49,7 @@ diff <(echo "$before") <(objects; workloads)
 
 shows '' grep -rlE "plain-as-day|$(printf plain-as-day | base64)" backups
 shows '+([0-9-]).snapshot' ls backups -I '*.json' -I '*.archive'
-cp -r backups damaged
+cp -R backups damaged
 printf damage | dd "of=$(echo damaged/*.archive)" bs=1 seek=100 conv=notrunc status=none
 shows '*wrong checksum*--at rev:*' ends 10 "$KONTIKI" backup verify damaged
 

@@ -103,9 +103,9 @@ mkdir partial
 cp scheduled/*.* partial/
 shows '*the backups of shop/data are missing*' ends 10 admin backup verify "$FOLDER/partial"
 
-cp -r scheduled/volumes partial/
+cp -R scheduled/volumes partial/
 shows '*the backup of the pushed image shop/docker.io/library/shop:1 is missing*' ends 10 admin backup verify "$FOLDER/partial"
-cp -r scheduled/images partial/
+cp -R scheduled/images partial/
 shows '*1 pushed image is whole' ends 0 admin backup verify "$FOLDER/partial"
 
 # The same holds for the first manual backup in a directory, whose objects were recorded before its volumes.

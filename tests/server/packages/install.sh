@@ -43,7 +43,7 @@ mkdir -p /run/www/small "/run/${archive%.tar.gz}"
 imitate "/run/${archive%.tar.gz}/kontiki"
 tar -C /run -czf "/run/www/small/$archive" "${archive%.tar.gz}"
 (cd /run/www/small && sha256sum "$archive" >SHA256SUMS)
-cp -r /run/www/small /run/www/damaged && echo >>"/run/www/damaged/$archive"
+cp -R /run/www/small /run/www/damaged && echo >>"/run/www/damaged/$archive"
 ln -s /mnt /run/www/real
 python3 -m http.server --bind 127.0.0.1 --directory /run/www 8000 >/dev/null 2>&1 &
 url=http://127.0.0.1:8000

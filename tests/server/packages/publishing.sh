@@ -97,7 +97,7 @@ cp -R --parents Cargo.lock examples/images "$work/checkout/"
 printf '[workspace.package]\nversion = "9.0.0-rc.1"\n' >"$work/checkout/Cargo.toml"
 printf '## 9.0.0-rc.1\nNotes\n' >"$work/checkout/CHANGELOG.md"
 cp /bin/true "$work/bin/cargo"
-rm "$release"/*
+rm "${release:?}"/*
 CARGO_HOME=$work "$work/checkout/x" package --fast --no-runtime --binary /bin/true --output "$release"
 [ "$(dpkg-deb --field "$release/kontiki_9.0.0-rc.1_$processor.deb" Version)" = 9.0.0~rc.1 ]
 [ "$(grep -Ec '  kontiki.9\.0\.0-rc\.1.*\.(deb|rpm)$' "$release/SHA256SUMS")" = 2 ]
