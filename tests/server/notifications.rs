@@ -128,7 +128,7 @@ impl Receiver {
         let is_refused = !body.is_empty()
             && self
                 .refusals
-                .fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1))
+                .try_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1))
                 .is_ok();
 
         if !is_refused {

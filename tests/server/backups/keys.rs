@@ -80,7 +80,15 @@ pub async fn a_file_of_the_released_version_outlasts_all_rotations(
     until("the server signs with the last keys", async || {
         Ok(signing() == rotated)
     })
-    .await?;
+    .await
+    .with_context(|| {
+        let are_equal: Vec<_> = signing()
+            .iter()
+            .zip(&rotated)
+            .map(|(now, then)| now == then)
+            .collect();
+        format!("the files are equal: {are_equal:?}\n{}", server.log())
+    })?;
     until("the Secret is served", async || has_secret(&server, "last").await).await?;
     ensure!(written(&server).await? == "archived committed rotated upgraded");
 
