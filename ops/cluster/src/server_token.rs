@@ -7,11 +7,12 @@
 use std::path::Path;
 use std::sync::{Arc, OnceLock, RwLock};
 
-use access::pki::{AgentToken, JoinToken};
-use command::failure::{Failure, FailureCode};
+use access::pki::{AgentToken, JoinToken, KeyLineage, SigningLineages};
+use command::failure::{Failure, FailureCode, FailureContext as _};
 use command::private_file::write_private;
 use controller_runtime::{DeleteOptions, ResourceType, TypedWatcher, WatchSource, WatcherEvent};
 use k8s::k8s_openapi::api::core::v1::Secret;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::invitation::{InvitationIssuer, InvitationUse};
@@ -20,6 +21,9 @@ use crate::keys::join_token::{NAME, NAMESPACE, opened};
 
 /// The file with the token in the data directory of a server.
 pub(crate) const FILE: &str = "join-token";
+
+/// A replacement changes the secret in the files and a rotation the authority. A server that catches up does both at once.
+static WRITING: Mutex<()> = Mutex::new(());
 
 /// The reason why a server cannot tell whether a token is valid. The host that joins tries again.
 #[derive(Debug, thiserror::Error)]
@@ -148,7 +152,7 @@ impl AcceptedToken {
                 Ok(token) => {
                     *self.token.write().expect("no panic while the lock is held") = token.clone();
 
-                    if let Err(failure) = stored(dir, &token) {
+                    if let Err(failure) = replace(dir, &token) {
                         tracing::error!(%failure, "cannot store the new join token");
                     }
 
@@ -187,12 +191,79 @@ async fn revoke(client: &controller_runtime::Client, token: &AgentToken) {
     }
 }
 
+/// Stores a token from the Secret, which names the authority of the time of the replacement.
+fn replace(dir: &Path, token: &JoinToken) -> Result<(), Failure> {
+    let _writing = WRITING.lock();
+
+    match SigningLineages::read(&dir.join("pki")).step("cannot read the present authority")? {
+        Some(known) if token.is_for_any(&known.cluster) => store(dir, &token.repinned(&known.cluster)),
+        // The rotation that this server has yet to take will repin it.
+        _ => store(dir, token),
+    }
+}
+
+/// Lets the files with the join tokens name the authority that signs.
+pub(crate) fn repin(dir: &Path, cluster: &KeyLineage) -> Result<(), Failure> {
+    let _writing = WRITING.lock();
+
+    let token = std::fs::read_to_string(dir.join(FILE))
+        .ok()
+        .and_then(|text| JoinToken::parse(&text));
+
+    match token.filter(|token| token.is_for_any(cluster) && token.repinned(cluster) != *token) {
+        Some(token) => store(dir, &token.repinned(cluster)),
+        None => Ok(()),
+    }
+}
+
 /// Writes the files with the tokens of servers and of worker nodes.
-pub(crate) fn stored(dir: &Path, token: &JoinToken) -> Result<(), Failure> {
+fn store(dir: &Path, token: &JoinToken) -> Result<(), Failure> {
     write_private(
         &dir.join(joining::TOKEN_FILE),
         &format!("{}\n", AgentToken::of(token)),
     )?;
 
     write_private(&dir.join(FILE), &format!("{token}\n"))
+}
+
+#[cfg(test)]
+mod tests {
+    use access::pki::{CertificateAuthority, KeyGeneration};
+    use jiff::Timestamp;
+
+    use super::*;
+
+    /// A restored server took the rotation first, and then wrote a token for the retired authority.
+    #[test]
+    fn a_replaced_token_names_the_authority_of_a_later_rotation() {
+        let dir = tempfile::tempdir().unwrap();
+        let authority = CertificateAuthority::create("first", Timestamp::now()).unwrap();
+        let token = JoinToken::generate(&authority).unwrap();
+
+        let mut cluster = KeyLineage::new(KeyGeneration::of(authority.issued()));
+        cluster.introduce(cluster.signing.successor("second", Timestamp::now()).unwrap());
+        cluster.switch();
+        cluster.finish();
+
+        let known = SigningLineages {
+            serial: 3,
+            tokens_serial: 0,
+            cluster: cluster.clone(),
+            front_proxy: cluster.clone(),
+            tokens: cluster.clone(),
+        };
+
+        let pki = dir.path().join("pki");
+        std::fs::create_dir(&pki).unwrap();
+        std::fs::write(
+            pki.join(SigningLineages::FILE),
+            serde_json::to_string(&known).unwrap(),
+        )
+        .unwrap();
+        replace(dir.path(), &token).unwrap();
+
+        let written = JoinToken::parse(&std::fs::read_to_string(dir.path().join(FILE)).unwrap()).unwrap();
+        assert!(written.is_for(&cluster.signing.authority().unwrap()));
+        assert!(written.is(&token.to_string()));
+    }
 }

@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use access::pki::{CertificateAuthority, JoinToken, KeyLineage, PkiError, SigningLineages};
+use access::pki::{CertificateAuthority, KeyLineage, PkiError, SigningLineages};
 use apiserver::ApiServer;
 use command::failure::{Failure, FailureCode, FailureContext};
 use tokio::sync::watch;
@@ -94,7 +94,7 @@ impl KeyConsumers {
 
         self.apply(&state.succession)?;
         let renewed = renew()?;
-        repin(dir, &state.succession.cluster)?;
+        server_token::repin(dir, &state.succession.cluster)?;
         let authority = state.succession.cluster.phase();
         let token_key = state.succession.tokens.phase();
 
@@ -132,19 +132,7 @@ impl KeyConsumers {
 /// Completes a step that a crash has interrupted. It precedes every other use of the keys in the data directory of a server.
 pub fn settle(dir: &Path) -> Result<(), Failure> {
     let succession = SigningLineages::settle(&dir.join("pki")).map_err(|error| explained(dir, &error))?;
-    succession.map_or(Ok(()), |succession| repin(dir, &succession.cluster))
-}
-
-/// Lets the files with the join tokens name the authority that signs.
-fn repin(dir: &Path, cluster: &KeyLineage) -> Result<(), Failure> {
-    let token = std::fs::read_to_string(dir.join(server_token::FILE))
-        .ok()
-        .and_then(|text| JoinToken::parse(&text));
-
-    match token.filter(|token| token.is_for_any(cluster) && token.repinned(cluster) != *token) {
-        Some(token) => server_token::stored(dir, &token.repinned(cluster)),
-        None => Ok(()),
-    }
+    succession.map_or(Ok(()), |succession| server_token::repin(dir, &succession.cluster))
 }
 
 fn explained(dir: &Path, error: &PkiError) -> Failure {
