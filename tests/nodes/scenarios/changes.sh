@@ -165,7 +165,7 @@ for name in unselected dump pending; do
         shows '*HelmReleaseStuck*' ends 3 kontiki status -n pending
         shows '*"healthy"*' viewed pending
     else
-        shows "*\"${expected[$name]%%\**}\"*kontiki revert *" viewed "$name"
+        shows "*\"fix\":\"kontiki revert *\"name\":\"${expected[$name]%%\**}\"*" viewed "$name"
     fi
 done
 

@@ -4,7 +4,7 @@
 
 install -D /usr/bin/redis-check-rdb image/bin/redis-server
 install /usr/bin/redis-cli image/bin/
-ldd image/bin/* | grep -o '[[:space:]]/[^ ]*' | xargs -n 1 | sort -u | xargs cp -L --parents -t image
+ldd image/bin/* | grep -o '[[:space:]]/[^ ]*' | xargs -n 1 | sort -u | xargs cp -L --parents -t image /etc/ld.so.cache
 python3 "$REPOSITORY/examples/images/mkimage.py" redis.tar example.com/redis:1 image
 "$KONTIKI" image push -q redis.tar >/dev/null
 apply apps/v1 StatefulSet redis "spec: {selector: {matchLabels: {app: redis}},

@@ -12,7 +12,7 @@ done
 iptables=$(PATH=$PATH:/usr/sbin command -v iptables)
 for program in iptables iptables-restore; do cp -L "$iptables" "daemon/usr/sbin/$program"; done
 cp -RL --parents -t daemon /usr/lib/*/xtables
-ldd "$iptables" /usr/lib/*/xtables/* | grep -o '[[:space:]]/[^ ]*' | xargs -n 1 | sort -u | xargs cp -L --parents -t daemon
+ldd "$iptables" /usr/lib/*/xtables/* | grep -o '[[:space:]]/[^ ]*' | xargs -n 1 | sort -u | xargs cp -L --parents -t daemon /etc/ld.so.cache
 for image in daemon:flannel plugin:flannel-cni-plugin; do
     reference=$(grep -m 1 -o "[^ ]*/${image#*:}:.*" "$published/kube-flannel.yml")
     python3 "$REPOSITORY/examples/images/mkimage.py" image.tar "$reference" "${image%:*}"

@@ -8,7 +8,7 @@ install -D -t helm-controller/bin "$published/helm-controller"
 install -D -t klipper-helm/bin "$published/entry" /bin/busybox /bin/bash /usr/bin/jq
 install "$CACHE/clients/helm-4" klipper-helm/bin/helm
 for applet in base64 cat grep; do ln -s busybox klipper-helm/bin/$applet; done
-{ ldd klipper-helm/bin/{bash,jq,helm} || true; } | grep -o '[[:space:]]/[^ ]*' | xargs -n 1 | sort -u | xargs cp -L --parents -t klipper-helm
+{ ldd klipper-helm/bin/{bash,jq,helm} || true; } | grep -o '[[:space:]]/[^ ]*' | xargs -n 1 | sort -u | xargs cp -L --parents -t klipper-helm /etc/ld.so.cache
 for image in helm-controller klipper-helm; do
     reference=$(grep -m 1 -o "[^ \"]*/$image:[^\"]*" "$published/deploy-cluster-scoped.yaml")
     python3 "$REPOSITORY/examples/images/mkimage.py" image.tar "$reference" $image --level 0 --user 1000 --entrypoint entry \

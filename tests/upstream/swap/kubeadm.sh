@@ -20,7 +20,7 @@ image() {
     mkdir -p "root/usr/local/bin" root/tmp
     cp "${@:3}" root/usr/local/bin
     # shellcheck disable=SC2046
-    cp --parents -L $(ldd /bin/sh "${@:3}" 2>/dev/null | grep -o '[[:space:]]/[^ ]*' | sort -u || true) root
+    cp --parents -L /etc/ld.so.cache $(ldd /bin/sh "${@:3}" 2>/dev/null | grep -o '[[:space:]]/[^ ]*' | sort -u || true) root
     python3 -B "$REPOSITORY/examples/images/mkimage.py" image.tar "localhost/$1:$2" root --level 0 >/dev/null
     ctr -n k8s.io images import image.tar >/dev/null
     rm -r root image.tar

@@ -29,7 +29,7 @@ with_shell() {
 # with_libraries FOLDER PROGRAM…: adds the shared libraries of this machine that the programs need.
 with_libraries() {
     { ldd "${@:2}" 2>/dev/null || true; } | { grep -o '[[:space:]]/[^ ]*' || true; } | xargs -rn 1 | sort -u |
-        xargs -r cp -L --parents -t "$1"
+        xargs -r cp -L --parents -t "$1" /etc/ld.so.cache
 }
 
 # load_image NAME FOLDER [OPTION…]: gives all nodes the folder as an image, and deletes it. The options are those of mkimage.py.

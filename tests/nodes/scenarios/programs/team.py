@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import shutil
 
 from browser import go, run, switch_edit, view
@@ -111,6 +112,11 @@ def land(page, role):
         page.sees(text)
 
 
+def natural(name):
+    """The page sorts runs of digits by their value, and before letters."""
+    return [(0, int(part)) if part.isdigit() else (1, part) for part in re.findall(r"\d+|\D", name)]
+
+
 def inspect(page, role):
     """The page of a workload has the logs of the default container of all pods, and their peaks."""
     go(page, API)
@@ -121,7 +127,7 @@ def inspect(page, role):
     assert page.run(ROW, "main")["Memory"] == "request 16 MiB, limit 64 MiB"
     view(page, f"{role}-workload", "Peak usage")
 
-    for order in (sorted(pods), sorted(pods, reverse=True)):
+    for order in (sorted(pods, key=natural), sorted(pods, key=natural, reverse=True)):
         page.click("xpath", "//th/button[.='Name']")
         becomes(lambda: page.run(TEXTS, "td.name"), order)
     page.click("xpath", "//th/button[.='Name']")
