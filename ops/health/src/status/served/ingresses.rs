@@ -91,8 +91,18 @@ fn culprit(history: &mut BudgetedHistory, finding: &HealthFinding) -> Option<Pre
     let present = history.present(&key).ok()?;
 
     if finding.is(FindingName::IngressNoLongerServed) {
+        let view = history.now().clone();
+
         return breaking_change(history, &key, &mut |version| {
-            version["spec"]["ingressClassName"] != present["spec"]["ingressClassName"]
+            let class = &version["spec"]["ingressClassName"];
+
+            // The annotation comes only a moment after a wrong class.
+            let exists = class
+                .as_str()
+                .is_none_or(|name| view.find("ingressclasses.networking.k8s.io", "", name).is_some());
+
+            exists
+                && *class != present["spec"]["ingressClassName"]
                 && version["metadata"]["annotations"][NOT_SERVED_SINCE].is_null()
         });
     }

@@ -25,6 +25,9 @@ use crate::status::finding::{HealthFinding, in_turns};
 const CRON_JOBS: ResourceType = ResourceType::namespaced("batch", "v1", "cronjobs", "CronJob");
 const JOBS: ResourceType = ResourceType::namespaced("batch", "v1", "jobs", "Job");
 
+/// The annotation of `kubectl create job --from cronjob/NAME`.
+const BY_HAND: &str = "cronjob.kubernetes.io/instantiate";
+
 /// The CronJobs that one status examines, and the newest Jobs of each.
 const CRON_JOBS_MAX: usize = 250;
 const JOBS_MAX: usize = 5;
@@ -102,10 +105,10 @@ pub(super) async fn check(sources: &CheckSources) -> Result<CheckOutput, CheckEr
     Ok(CheckOutput::of(findings))
 }
 
-/// A failed Job that no controller looks after.
+/// A failed Job that no controller looks after. A CronJob owns one that was started by hand, but its status does not count it.
 fn failed_alone(job: UntypedObject) -> Option<UntypedObject> {
-    let is_alone = job.metadata.controller().is_none() && !job.metadata.deleting();
-    (is_alone && has_failed(&job)).then_some(job)
+    let is_alone = job.metadata.controller().is_none() || job.metadata.annotations.contains_key(BY_HAND);
+    (is_alone && !job.metadata.deleting() && has_failed(&job)).then_some(job)
 }
 
 fn has_failed(job: &UntypedObject) -> bool {

@@ -8,6 +8,7 @@ use controller_runtime::panics::contained;
 use futures::FutureExt as _;
 use futures::future::join_all;
 use jiff::SignedDuration;
+use values::command_line;
 
 use super::sources::{CheckAccess, CheckContext, CheckError, CheckSources};
 use super::{NAMESPACE_CHECKS, ObjectCheck, ObjectInspector, WAIT_MAX, merged, progress};
@@ -120,6 +121,15 @@ fn of_namespace(mut finding: HealthFinding, namespace: &str) -> Option<HealthFin
         finding.fix = format!("{command} -n {namespace}");
     }
 
+    // The roles of a namespace do not show nodes.
+    let needs_nodes = ["kubectl get nodes", "kubectl describe nodes"]
+        .iter()
+        .any(|command| finding.fix.starts_with(command));
+
+    if needs_nodes && let Some((kind, name)) = finding.subject.split_once(&format!("/{namespace}/")) {
+        finding.fix = command_line!("kubectl -n {} describe {} {}", namespace, kind, name).into();
+    }
+
     Some(finding)
 }
 
@@ -143,6 +153,18 @@ fn foreseen(coming: HealthFinding) -> Option<HealthFinding> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_viewer_is_not_sent_to_the_nodes() {
+        let finding = HealthFinding::new(
+            FindingName::PodUnschedulable,
+            "pod/shop/web",
+            "",
+            "kubectl describe nodes",
+        );
+        let fix = of_namespace(finding, "shop").map(|finding| finding.fix);
+        assert_eq!(fix.as_deref(), Some("kubectl -n shop describe pod web"));
+    }
 
     #[test]
     fn a_namespace_gets_only_its_findings_and_is_not_healthy_with_a_gap() {

@@ -86,6 +86,8 @@ pub(super) struct WorkloadPod {
     pub(super) is_ready: bool,
     /// When it was created, or its readiness last changed.
     pub(super) changed: Option<Timestamp>,
+    /// When the last run of a container began that has ended. It has read the settings of that time.
+    pub(super) last_run: Option<Timestamp>,
     /// The time at which it was like this.
     pub(super) seen: Timestamp,
     pub(super) symptom: Symptom,
@@ -290,6 +292,9 @@ impl WorkloadPod {
             claims: claims(&pod).map(|claim| claim.name).collect(),
             symptom: Symptom::of_pod(&pod.status, warning, crash_loop.as_ref()),
             probation: crash_loop.map(|found| found.probation),
+            last_run: containers(&pod.status)
+                .filter_map(|container| time(&last_end(container)?["startedAt"]))
+                .max(),
             seen,
             is_ready: ready["status"] == "True",
             changed: time(&ready["lastTransitionTime"]).max(pod.metadata.creation_timestamp),

@@ -158,7 +158,8 @@ impl FailingWorkload {
         let name = self.name(is_certain)?;
 
         // What is left of advice whose first command has been run.
-        let is_stale = is_repaired && !is_past && self.is_failing();
+        let has_run_since = self.pod().is_some_and(|pod| pod.last_run > found.repaired);
+        let is_stale = is_repaired && !is_past && self.is_failing() && !has_run_since;
         let is_abandoned = self.abandoned().is_some();
         let deletion = if is_abandoned || is_stale {
             self.deletion()
@@ -308,7 +309,9 @@ impl FailingWorkload {
         let about = self.workload.about();
 
         match &self.witness {
-            Some(witness) if witness.is_superseded => about.kubectl("rollout status"),
+            Some(witness) if witness.is_superseded => {
+                command_line!("kubectl rollout status {}", self.object()).into()
+            }
             Some(witness) => witness.pod.fix.clone(),
             None if self.lacks_room_to_surge() => {
                 let patch = command_line!("kubectl patch {} -p {}", self.object(), WITHOUT_SURGE);

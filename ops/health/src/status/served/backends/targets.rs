@@ -6,14 +6,15 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use controller_runtime::{ObjectKey, ObjectMetadata};
-use jiff::{SignedDuration, Timestamp};
+use jiff::Timestamp;
 use json_tree::Value;
-use netproxy::views::text;
-use raft_store::{Entry, Key, View};
+use netproxy::views::{items, text};
+use raft_store::{Entry, Key, Revision, View};
 use values::cidr::IpNet;
 
 use super::super::changes::breaking_change;
@@ -32,8 +33,6 @@ const PODS_MAX: usize = 5000;
 const WORKLOADS_MAX: usize = 500;
 const SEARCHED_MAX: usize = 10;
 const WORKLOADS: [&str; 3] = ["deployments.apps", "statefulsets.apps", "daemonsets.apps"];
-/// How many seconds ago the states are that show a deleted workload.
-const EARLIER_SECONDS: [i64; 6] = [35, 70, 140, 600, 3600, 86_400];
 /// The time that one status spends on connections to pods.
 const PROBING_MAX: Duration = Duration::from_secs(3);
 const PURPOSE: &str = "served ports";
@@ -361,22 +360,47 @@ impl Suspect {
             }
         }
 
-        for seconds in EARLIER_SECONDS {
-            let revision = history.revision_at(self.now - SignedDuration::from_secs(seconds))?;
+        let Some(revision) = self.last_served(history)? else {
+            return Ok(None);
+        };
 
-            for resource in WORKLOADS {
-                let view = history.view_at(resource, namespace, revision)?;
+        for resource in WORKLOADS {
+            let view = history.view_at(resource, namespace, revision)?;
 
-                for entry in view.list(resource, Some(namespace), None).take(WORKLOADS_MAX) {
-                    let key = &entry.object.key;
+            for entry in view.list(resource, Some(namespace), None).take(WORKLOADS_MAX) {
+                let key = &entry.object.key;
 
-                    if history.now().entry(key).is_none() && fits(&history.decode(entry)?) {
-                        return Ok(breaking_change(history, key, fits));
-                    }
+                if history.now().entry(key).is_none() && fits(&history.decode(entry)?) {
+                    return Ok(breaking_change(history, key, fits));
                 }
             }
         }
 
         Ok(None)
+    }
+
+    /// The revision at which the Service last got a ready pod.
+    fn last_served(&self, history: &mut BudgetedHistory) -> io::Result<Option<Revision>> {
+        let key = Key::new("endpoints", &*self.key.namespace, &*self.key.name);
+        let ready = |version: &Value| -> usize {
+            let subsets = items(&version["subsets"]).iter();
+            subsets.map(|subset| items(&subset["addresses"]).len()).sum()
+        };
+
+        let mut newer = ready(&history.present(&key)?);
+        let mut found = None;
+
+        // The pods of a deleted workload only leave, so the last one that came precedes the deletion.
+        history.versions(&key, &mut |record, older| {
+            if ready(&older) < newer {
+                found = Some(record.revision);
+                return ControlFlow::Break(());
+            }
+
+            newer = ready(&older);
+            ControlFlow::Continue(())
+        })?;
+
+        Ok(found)
     }
 }
