@@ -45,6 +45,7 @@ scale_any() {
         *) here scale deployment/web --replicas 2 ;;
     esac
 }
+replace_any() { replace_pod "$1"; }
 worsen_any() { [[ $(kind) != @(deployment|statefulset|daemonset) ]] || here set env "$(kind)/web" COLOUR=green; }
 follow_any() { eval "$1" >/dev/null; }
 
@@ -170,11 +171,11 @@ for name in unselected dump pending; do
 done
 
 phase 'noise'
-noise replace_pod 1
+noise step replace 1
 noise step scale
 noise step worsen
 [ -z "${KONTIKI_FULL:-}" ] || kontiki member transfer-leader >/dev/null
-noise replace_pod '$'
+noise step replace '$'
 sleep $((last_pause - pause))
 
 phase 'repair'

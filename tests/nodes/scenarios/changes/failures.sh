@@ -2,7 +2,7 @@
 # Ordinary failures of applications. Their kinds are those of k8sgpt's analyzers and kube-prometheus's alerts.
 #
 # A failure NAME has the function break_NAME. These functions replace the defaults of changes.sh: set_up_NAME, worsen_NAME for the
-# second bad change, scale_NAME, works_NAME, and follow_NAME for advice that is no command.
+# second bad change, scale_NAME, replace_NAME, works_NAME, and follow_NAME for advice that is no command.
 # shellcheck source=tests/nodes/scenarios/changes/application.sh
 . "$HERE/changes/application.sh"
 
@@ -39,6 +39,8 @@ break_rollback() {
     here rollout undo statefulset/web 2>/dev/null
 }
 worsen_rollback() { :; }
+# That would be the repair.
+replace_rollback() { :; }
 
 # The image
 

@@ -57,7 +57,7 @@ def watch(pause, kubeconfigs):
         environment = {**os.environ, "KUBECONFIG": kubeconfig}
         ended = subprocess.run(words, capture_output=True, text=True, check=False, env=environment)
         said = {"findings": json.loads(ended.stdout)["findings"]} if ended.stdout else {"error": ended.stderr}
-        answer = {"began": began, "ended": uptime(), **said}
+        answer = {"server": kubeconfig, "began": began, "ended": uptime(), **said}
         with open("answers.jsonl", "a") as record:
             print(json.dumps(answer), file=record)
         for name, subject, _ in table("cases.tsv") if is_complete(answer) else []:
@@ -82,18 +82,40 @@ def judge(subject, pattern, marks, answers, delay_max):
     if delay_max and silent and silent[-1]["began"] - marks["broken"] > delay_max:
         return delay, f"late; before, it said: {summary(finding(silent[-1], subject))}"
 
-    severity = finding(named[0], subject)["severity"]
-    for earlier, answer in itertools.pairwise(named):
-        found = finding(answer, subject)
-        if not found or found["severity"] != severity:
-            return delay, f"lapsed at {answer['began']}: {summary(found)}; before: {summary(finding(earlier, subject))}"
+    # A busy server reuses its checks for some seconds, so only its own answers are in order.
+    for server in sorted({answer["server"] for answer in answers}):
+        own = [answer for answer in named if answer["server"] == server]
+        if fault := lapse(subject, finding(named[0], subject)["severity"], own):
+            return delay, fault
 
     if "repaired" not in marks or "works" not in marks:
         return delay, f"not repaired: {summary(finding(answers[-1], subject))}"
 
-    after = (finding(answer, subject) for answer in answers if answer["began"] > marks["repaired"])
-    returned = [found for found in itertools.dropwhile(bool, after) if found and found["severity"] != "info"]
-    return delay, f"returned: {summary(returned[0])}" if returned else None
+    for server in sorted({answer["server"] for answer in answers}):
+        own = [answer for answer in answers if answer["server"] == server and answer["began"] > marks["repaired"]]
+        for found in itertools.dropwhile(bool, (finding(answer, subject) for answer in own)):
+            if found and found["severity"] != "info":
+                return delay, f"returned: {summary(found)}"
+
+    return delay, None
+
+
+def lapse(subject, severity, answers):
+    """Describes the first answer that lacks the finding after one that had it."""
+
+    def has(answer):
+        found = finding(answer, subject)
+        return found and found["severity"] == severity
+
+    reported = list(itertools.dropwhile(lambda answer: not has(answer), answers))
+    if not reported:
+        return "not named by every server"
+
+    for earlier, answer in itertools.pairwise(reported):
+        if not has(answer):
+            before = summary(finding(earlier, subject))
+            return f"lapsed at {answer['began']}: {summary(finding(answer, subject))}; before: {before}"
+    return None
 
 
 def false_alarms(answers, marks):

@@ -222,6 +222,7 @@ def findings_in_a_new_tab(page, role):
     with page.new_tab():
         page.open(f"{address}#overview?namespace=team")
         view(page, f"{role}-findings", "The namespace team is degraded", "What to do", "pod/team/huge")
+        page.sees("kubectl -n team describe pod huge", "JobFailed")
         assert page.run(TEXTS, "#user") == user
         assert not page.run("return document.querySelector('#edit').checked")
         offers(page, role)
