@@ -5,11 +5,13 @@
 //! |---|---|
 //! | `workload` | what a workload says about itself, and which pods it has |
 //! | `outage` | since when it has lacked ready pods |
+//! | `refusals` | since when its pods have been refused |
 //! | `replaced` | how the pods were doing that it has just lost |
 //! | `witness` | which pod shows why |
 //! | `verdict` | whether it is reported, and the next step |
 
 mod outage;
+mod refusals;
 mod replaced;
 mod verdict;
 mod witness;
@@ -31,6 +33,7 @@ use super::sources::{CheckError, CheckSources};
 use super::{past, pods, pressure};
 use crate::status::finding::{HealthFinding, in_turns};
 use outage::Outages;
+use refusals::Refusals;
 use verdict::FailingWorkload;
 use witness::WorkloadPods;
 use workload::{DEPLOYMENT, KINDS, PodsByOwner, Workload};
@@ -212,7 +215,7 @@ async fn with_history(
         Candidate {
             workload, mut pods, ..
         },
-        (outages, replaced),
+        (outages, refusals, replaced),
     ) in read.await?
     {
         // The findings of its pods describe a workload that has never come up.
@@ -228,7 +231,7 @@ async fn with_history(
             .warning(&workload.object.metadata.uid, &["FailedCreate"])
             .await;
 
-        let candidate = FailingWorkload::new(workload, outages, pods, warning, sources.now());
+        let candidate = FailingWorkload::new(workload, outages, pods, refusals, warning, sources.now());
 
         if candidate.has_outlasted_start() {
             failing.push(candidate);
@@ -239,17 +242,28 @@ async fn with_history(
 }
 
 impl Candidate {
-    /// Its outages, and its replaced pods if the present ones do not say enough.
-    fn read_history(&self, history: &mut BudgetedHistory) -> (Outages, Vec<(Value, Timestamp)>) {
-        let stable = self.pods.probation(&self.workload).unwrap_or(STABLE);
+    /// Its outages and refusals, and its replaced pods if the present ones do not say enough.
+    fn read_history(
+        &self,
+        history: &mut BudgetedHistory,
+    ) -> (Outages, Option<Refusals>, Vec<(Value, Timestamp)>) {
+        let stable = self.pods.probation().unwrap_or(STABLE);
         let outages = Outages::read(history, &self.workload, stable, self.now);
 
+        let lacks_new_pod = self.workload.is_rolling() && self.pods.wanted(&self.workload).next().is_none();
+
+        let refusals = if lacks_new_pod {
+            Refusals::read(history, &self.workload, self.present)
+        } else {
+            Refusals::of_version(&self.workload.object.status)
+        };
+
         if self.pods.has_lasting_failure(&self.workload) {
-            return (outages, Vec::new());
+            return (outages, refusals, Vec::new());
         }
 
         let replaced = replaced::recently(history, &self.workload, self.present);
-        (outages, replaced.unwrap_or_default())
+        (outages, refusals, replaced.unwrap_or_default())
     }
 }
 

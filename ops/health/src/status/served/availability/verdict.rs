@@ -10,9 +10,10 @@ use values::shell::CommandLine;
 use super::super::changes::{ChangeEffect, Fit, FoundChanges, ROUNDING, SuspectedChange, WorkloadFailure};
 use super::super::outcome::{GRACE, SHORT_GRACE, age, quoted, word};
 use super::super::pods::WorkloadPod;
-use super::super::sources::{WarningEvent, condition, said, time};
+use super::super::sources::WarningEvent;
 use super::super::symptoms::{Symptom, SymptomKind};
 use super::outage::{Outage, Outages};
+use super::refusals::Refusals;
 use super::witness::{FailureWitness, WorkloadPods, has_failed};
 use super::workload::{DEPLOYMENT, PodReadiness, Workload};
 use crate::status::catalog::FindingName;
@@ -51,10 +52,11 @@ impl FailingWorkload {
         workload: Workload,
         mut outages: Outages,
         pods: WorkloadPods,
+        refusals: Option<Refusals>,
         warning: Option<&WarningEvent>,
         now: Timestamp,
     ) -> Self {
-        let probation = pods.probation(&workload);
+        let probation = pods.probation();
 
         if probation.is_none() && !workload.is_down() {
             outages.of_all = None;
@@ -65,7 +67,7 @@ impl FailingWorkload {
         }
 
         let mut witness = pods.witness(&workload, now);
-        let refused = refusal(&workload, &pods, warning);
+        let refused = refusal(&workload, &pods, refusals.as_ref(), warning);
         let has_failing_pod = witness
             .as_ref()
             .is_some_and(|one| !one.is_superseded && has_failed(&one.pod));
@@ -84,6 +86,11 @@ impl FailingWorkload {
         } else if let Some(witness) = &witness {
             symptom = witness.pod.symptom.clone();
             failure = Some(witness.failure);
+        }
+
+        // Its pods have outlived their probation a moment before its status has.
+        if failure.is_none() && refusal.is_none() && !workload.is_down() {
+            outages.of_all = None;
         }
 
         let is_advancing = workload.is_rolling()
@@ -384,16 +391,16 @@ fn lasts(outage: Option<Outage>, grace: SignedDuration) -> bool {
 
 /// Why a workload cannot create a pod, and since when if it says so.
 fn refusal<'a>(
-    workload: &'a Workload,
+    workload: &Workload,
     pods: &WorkloadPods,
+    refusals: Option<&'a Refusals>,
     warning: Option<&'a WarningEvent>,
 ) -> Option<(&'a str, Option<Timestamp>)> {
-    let of_replicas = condition(&workload.object.status, "ReplicaFailure");
     let is_starting = pods.wanted(workload).any(WorkloadPod::is_unwell);
 
-    if let Some(message) = said(of_replicas) {
+    if let Some(Refusals { message, since }) = refusals {
         let waits_for_pod = is_starting && workload.is_rolling();
-        return (!waits_for_pod).then(|| (message, time(&of_replicas["lastTransitionTime"])));
+        return (!waits_for_pod).then_some((message, Some(*since)));
     }
 
     let wanted = workload.object.spec["replicas"].as_u64();

@@ -38,15 +38,11 @@ impl WorkloadPods {
         }
     }
 
-    /// How long a pod of the present template has to be ready, if such pods keep crashing.
-    pub(super) fn probation(&self, workload: &Workload) -> Option<SignedDuration> {
+    /// How long a pod has to be ready, if the pods keep crashing. A further template may crash as the last one did.
+    pub(super) fn probation(&self) -> Option<SignedDuration> {
         let alive = self.present.iter().filter(|pod| !pod.metadata.deleting());
 
-        alive
-            .chain(&self.replaced)
-            .filter(|pod| workload.is_current(pod))
-            .filter_map(|pod| pod.probation)
-            .max()
+        alive.chain(&self.replaced).filter_map(|pod| pod.probation).max()
     }
 
     pub(super) fn has_lasting_failure(&self, workload: &Workload) -> bool {
@@ -85,7 +81,7 @@ impl WorkloadPods {
             return Some(of(pod, false));
         }
 
-        let probation = self.probation(workload).unwrap_or_default();
+        let probation = self.probation().unwrap_or_default();
         let newest = self.wanted(workload).next();
         let has_recovered = newest.is_some_and(|pod| pod.is_ready && has_lasted(pod.changed, probation, now));
 
