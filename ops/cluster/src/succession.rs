@@ -132,7 +132,12 @@ impl KeyConsumers {
 /// Completes a step that a crash has interrupted. It precedes every other use of the keys in the data directory of a server.
 pub fn settle(dir: &Path) -> Result<(), Failure> {
     let succession = SigningLineages::settle(&dir.join("pki")).map_err(|error| explained(dir, &error))?;
-    succession.map_or(Ok(()), |succession| server_token::repin(dir, &succession.cluster))
+
+    if let Some(succession) = succession {
+        server_token::repin(dir, &succession.cluster)?;
+    }
+
+    Ok(())
 }
 
 fn explained(dir: &Path, error: &PkiError) -> Failure {
