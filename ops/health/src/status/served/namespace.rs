@@ -122,7 +122,7 @@ fn of_namespace(mut finding: HealthFinding, namespace: &str) -> Option<HealthFin
     }
 
     // The roles of a namespace do not show nodes.
-    let needs_nodes = ["kubectl get nodes", "kubectl describe nodes"]
+    let needs_nodes = ["kubectl get nodes", "kubectl describe node"]
         .iter()
         .any(|command| finding.fix.starts_with(command));
 
@@ -156,14 +156,15 @@ mod tests {
 
     #[test]
     fn a_viewer_is_not_sent_to_the_nodes() {
-        let finding = HealthFinding::new(
-            FindingName::PodUnschedulable,
-            "pod/shop/web",
-            "",
+        for command in [
             "kubectl describe nodes",
-        );
-        let fix = of_namespace(finding, "shop").map(|finding| finding.fix);
-        assert_eq!(fix.as_deref(), Some("kubectl -n shop describe pod web"));
+            "kubectl describe node a",
+            "kubectl get nodes --show-labels",
+        ] {
+            let finding = HealthFinding::new(FindingName::PodUnschedulable, "pod/shop/web", "", command);
+            let fix = of_namespace(finding, "shop").map(|finding| finding.fix);
+            assert_eq!(fix.as_deref(), Some("kubectl -n shop describe pod web"));
+        }
     }
 
     #[test]

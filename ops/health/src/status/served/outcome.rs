@@ -120,6 +120,12 @@ impl<'a> FindingObject<'a> {
         command_line!("{} {} {} {}", self.kubectl_alone(), verb, self.kind, name).into()
     }
 
+    /// The command that waits for the rollout of a workload.
+    pub(super) fn rollout_status(self) -> String {
+        let name = word(&self.metadata.name);
+        command_line!("{} rollout status {} {}", self.kubectl_alone(), self.kind, name).into()
+    }
+
     /// `kubectl` with the namespace of the object.
     pub(super) fn kubectl_alone(self) -> CommandLine {
         match self.metadata.namespace.as_str() {

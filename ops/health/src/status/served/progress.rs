@@ -23,7 +23,7 @@ pub(super) async fn check(sources: &CheckSources) -> Result<CheckOutput, CheckEr
             let state = remaining(&kind, &workload)?;
             let about = FindingObject::new(&kind, &workload.metadata);
 
-            Some(about.finding(FindingName::NotSettled, state, about.kubectl("rollout status")))
+            Some(about.finding(FindingName::NotSettled, state, about.rollout_status()))
         };
 
         findings.extend(sources.list(&resource, "", "", judge).await?);

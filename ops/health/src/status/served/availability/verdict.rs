@@ -316,9 +316,7 @@ impl FailingWorkload {
         let about = self.workload.about();
 
         match &self.witness {
-            Some(witness) if witness.is_superseded => {
-                command_line!("kubectl rollout status {}", self.object()).into()
-            }
+            Some(witness) if witness.is_superseded => about.rollout_status(),
             Some(witness) => witness.pod.fix.clone(),
             None if self.lacks_room_to_surge() => {
                 let patch = command_line!("kubectl patch {} -p {}", self.object(), WITHOUT_SURGE);
