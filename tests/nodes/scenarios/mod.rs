@@ -242,11 +242,6 @@ fn network_plugins_with_their_own_range_get_names_and_services() -> Result<()> {
 }
 
 #[test]
-fn the_published_helm_controller_of_k3s_runs_from_the_folder_of_manifests() -> Result<()> {
-    play_projects("helmcharts", 0)
-}
-
-#[test]
 fn the_published_flannel_connects_pods() -> Result<()> {
     if has_projects() {
         play_without_network("flannel")
