@@ -493,12 +493,14 @@ fn spawn_features(
     let metrics = metrics.proxy.clone();
     let problems = node.problems.clone();
     let node_ports = openings.ranges.clone();
+    let pod_ranges = cluster.cluster_cidr;
 
     let name = node.name.clone();
 
     let options = move || ingress::IngressProxyOptions {
         addresses: addresses.clone(),
         node_ports: node_ports.clone(),
+        pod_ranges: pod_ranges.all().collect(),
         logs_requests,
         metrics: metrics.clone(),
         problems: problems.clone(),

@@ -22,6 +22,9 @@ pub const SOURCE: &str = "kontiki.local/source";
 /// The entrance of all Ingresses.
 pub const INGRESS: &str = "ingress";
 
+/// The type of an entrance that is only for the cluster. It still needs node ports, because the proxy listens on them.
+pub const INTERNAL_TYPE: &str = "NodePort";
+
 const UDP_SUFFIX: &str = "/udp";
 
 /// Bytes of JSON in a configuration, which is the limit of a Secret.
@@ -281,6 +284,11 @@ pub fn udp_address(entrance: &str, port: u16) -> ListenerAddress {
 
 pub fn is_udp(address: &ListenerAddress) -> bool {
     address.0.ends_with(UDP_SUFFIX)
+}
+
+/// Whether an entrance is that of a Gateway that is only for the cluster.
+pub fn is_internal(entrance: &UntypedObject) -> bool {
+    entrance.spec["type"] == INTERNAL_TYPE
 }
 
 impl ListenerConfig {

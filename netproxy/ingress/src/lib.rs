@@ -4,7 +4,7 @@
 //!
 //! 1. The controller, [`control()`], runs on the leader. It resolves the references of each object, writes its status, and
 //!    compiles it to a `CompiledConfig`, which it stores as a Secret in one namespace. It also creates an *entrance* there for
-//!    each Gateway, and one for all Ingresses: a Service of type LoadBalancer.
+//!    each Gateway, and one for all Ingresses: a Service of type LoadBalancer, unless the Gateway is only for the cluster.
 //! 2. The proxy, [`serve`], runs on each node that is not excluded from load balancers. It listens on the node ports of the entrances, and routes requests by the
 //!    compiled configurations.
 //!

@@ -1,7 +1,8 @@
 //! The HTTP proxy of a node. This file watches the API. `accept` serves connections on the `workers`, `routing` finds the rule of a request in the `table`,
 //! `relay` applies the rule with the help of `edit`, and `pool` sends the request to one of the `endpoints`.
 //!
-//! `effort` limits the work for a request, and `memory` counts what it holds. `datagrams` serves UDP.
+//! `effort` limits the work for a request, and `memory` counts what it holds. `datagrams` serves UDP, and
+//! `clients` keeps other machines from internal Gateways.
 //!
 //! It uses hyper without axum: its routes are data, and it passes bodies on unread.
 
@@ -11,6 +12,7 @@ mod backend_tls;
 mod basic_auth;
 mod body;
 mod client_tls;
+mod clients;
 mod cors;
 mod counts;
 mod datagrams;
@@ -47,13 +49,14 @@ use controller_runtime::{Client, WatchSource};
 use futures::future::BoxFuture;
 use netproxy::balancer::has_own_address;
 use netproxy::held_sockets;
-use netproxy::model::{INGRESS_NAMESPACE, SHARED_PROTOCOL};
+use netproxy::model::{INGRESS_NAMESPACE, IpRange, SHARED_PROTOCOL};
 use netproxy::views::{CacheGroup, EndpointSlice, SERVICES, SLICES, UntypedObject, items, port};
 use node_problems::{NodeProblem, NodeProblems};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::config::{ListenerAddress, SECRETS, is_udp, udp_address};
+use clients::AdmittedClients;
 pub use http1::decode_response;
 use loader::ConfigLoader;
 use relay::IngressProxy;
@@ -68,6 +71,8 @@ pub struct IngressProxyOptions {
     pub addresses: Vec<IpAddr>,
     /// The addresses at which its node ports answer.
     pub node_ports: netproxy::model::OpenRanges,
+    /// The ranges of all pods. They can use the Gateways that are only for the cluster.
+    pub pod_ranges: Arc<[IpRange]>,
     /// Whether each request is logged.
     pub logs_requests: bool,
     /// The page that shows the metrics.
@@ -76,10 +81,18 @@ pub struct IngressProxyOptions {
     pub problems: NodeProblems,
 }
 
+/// One port of an entrance on this node.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct NodePortListener {
+    node_port: u16,
+    address: ListenerAddress,
+    clients: AdmittedClients,
+}
+
 /// What outlasts the watch of the API while the connections are drained.
 #[derive(Default)]
 struct ProxyTasks {
-    listeners: BTreeMap<(u16, ListenerAddress), AbortOnDropHandle<()>>,
+    listeners: BTreeMap<NodePortListener, AbortOnDropHandle<()>>,
     workers: Option<Arc<ProxyWorkers>>,
 }
 
@@ -156,7 +169,7 @@ async fn run(
         let services = entrances.all();
         let wanted: BTreeSet<_> = services
             .iter()
-            .flat_map(|service| listener_addresses(service))
+            .flat_map(|service| listeners_of(service, &options.pod_ranges))
             .collect();
         proxy.table.share(
             services
@@ -166,22 +179,29 @@ async fn run(
         );
 
         // A task that has ended with a panic starts again.
-        open.retain(|address, task| wanted.contains(address) && !task.is_finished());
-        let of_tcp = wanted.iter().filter(|(_, address)| !is_udp(address));
-        held_sockets::keep_listeners(&of_tcp.map(|(node_port, _)| *node_port).collect());
+        open.retain(|listener, task| wanted.contains(listener) && !task.is_finished());
+        let of_tcp = wanted.iter().filter(|listener| !is_udp(&listener.address));
+        held_sockets::keep_listeners(&of_tcp.map(|listener| listener.node_port).collect());
 
-        for (node_port, address) in wanted {
+        for listener in wanted {
             let shared = (proxy.clone(), workers.clone());
-            let entry = open.entry((node_port, address.clone()));
+            let entry = open.entry(listener.clone());
             let ranges = options.node_ports.clone();
             let own = own_addresses.clone();
             let problems = options.problems.clone();
 
             let serving = async move {
+                let NodePortListener {
+                    node_port,
+                    address,
+                    clients,
+                } = listener;
+
                 if is_udp(&address) {
-                    datagrams::listen((own, node_port), shared, address, &problems).await;
+                    datagrams::listen((own, node_port), shared, address, clients, &problems).await;
                 } else {
-                    accept::serve(open_port(node_port, &problems).await, ranges, shared, address).await;
+                    let socket = open_port(node_port, &problems).await;
+                    accept::serve(socket, ranges, shared, address, clients).await;
                 }
             };
 
@@ -230,8 +250,7 @@ async fn start_workers() -> Arc<ProxyWorkers> {
     Arc::new(starting.await)
 }
 
-/// The ports of an entrance with their node ports.
-fn listener_addresses(service: &UntypedObject) -> Vec<(u16, ListenerAddress)> {
+fn listeners_of(service: &UntypedObject, pod_ranges: &Arc<[IpRange]>) -> Vec<NodePortListener> {
     let ports = items(&service.spec["ports"])
         .iter()
         .filter(|_| service.spec["selector"].is_null());
@@ -246,7 +265,11 @@ fn listener_addresses(service: &UntypedObject) -> Vec<(u16, ListenerAddress)> {
             (name.clone(), number)
         };
 
-        Some((port(&entry["nodePort"])?, address))
+        Some(NodePortListener {
+            node_port: port(&entry["nodePort"])?,
+            address,
+            clients: AdmittedClients::of(service, pod_ranges),
+        })
     };
 
     ports.filter_map(of_port).collect()

@@ -19,6 +19,8 @@ use crate::config::{CompiledConfig, ListenerConfig, ListenerMode, is_udp};
 const SET_LISTENERS_MAX: usize = 2000;
 /// The limit of the API.
 const ADDRESSES_MAX: usize = 16;
+/// The type of address that makes a Gateway internal. Unlike with an annotation, a typing error cannot publish the Gateway.
+const CLUSTER_IP: &str = "kontiki.local/ClusterIP";
 
 pub fn class(context: &PlanContext<'_>, class: &UntypedObject) -> ConfigPlan {
     if class.spec["controllerName"] != CONTROLLER {
@@ -136,6 +138,7 @@ pub fn gateway(context: &PlanContext<'_>, gateway: &Arc<CachedObject>) -> Config
         udp_ports: ports(true),
         config: (is_served || !config.shared_hosts.is_empty()).then_some(config),
         address: wanted_addresses(gateway).next().cloned().unwrap_or_default(),
+        is_internal: is_internal(gateway),
         status: json!({"addresses": addresses, "listeners": statuses, "attachedListenerSets": attached_sets, "conditions": conditions}),
         warnings,
         ..ConfigPlan::default()
@@ -146,13 +149,14 @@ pub fn gateway(context: &PlanContext<'_>, gateway: &Arc<CachedObject>) -> Config
 pub fn check_gateway(gateway: &UntypedObject) -> Result<(), PlanProblem> {
     let spec = &gateway.spec;
 
-    if items(&spec["addresses"])
-        .iter()
-        .any(|address| !matches!(text(&address["type"]), "" | "IPAddress"))
-    {
+    let is_ip = |address: &Value| matches!(text(&address["type"]), "" | "IPAddress");
+
+    if !is_internal(gateway) && !items(&spec["addresses"]).iter().all(is_ip) {
         return Err((
             "UnsupportedAddress",
-            "only addresses of the type IPAddress are supported".to_owned(),
+            format!(
+                "only addresses of the type IPAddress are supported, or a single one of the type {CLUSTER_IP} without a value"
+            ),
         ));
     }
 
@@ -290,6 +294,14 @@ fn check_parameters(holder: &Value) -> Result<(), PlanProblem> {
         "InvalidParameters",
         "this controller has no parameters; remove parametersRef".to_owned(),
     ))
+}
+
+/// Whether a Gateway asks to be reachable only from the cluster.
+fn is_internal(gateway: &UntypedObject) -> bool {
+    matches!(
+        items(&gateway.spec["addresses"]),
+        [address] if address["type"] == CLUSTER_IP && text(&address["value"]).is_empty()
+    )
 }
 
 /// An entry without a value asks for any address.

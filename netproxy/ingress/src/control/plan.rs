@@ -11,7 +11,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::context::{CachedObject, GATEWAY_GROUP, PlanContext, PlanInputKind};
 use super::settings;
-use crate::config::{BackendConfig, CompiledConfig, INGRESS};
+use crate::config::{BackendConfig, CompiledConfig, INGRESS, is_internal};
 
 /// The controller in the classes that Kontiki serves.
 pub const CONTROLLER: &str = "kontiki.local/ingress";
@@ -27,6 +27,8 @@ pub struct ConfigPlan {
     pub udp_ports: BTreeSet<u16>,
     /// The address that its entrance asks for.
     pub address: Value,
+    /// Whether its entrance is only for the cluster.
+    pub is_internal: bool,
     /// The fields of its status that this controller sets.
     pub status: Value,
     pub warnings: Vec<PlanProblem>,
@@ -39,6 +41,10 @@ pub struct ConfigPlan {
 impl ConfigPlan {
     /// The ports that its entrance can have together with other entrances.
     pub fn shareable_ports(&self) -> BTreeSet<u16> {
+        if self.is_internal {
+            return BTreeSet::new();
+        }
+
         let listeners = self.config.iter().flat_map(|config| &config.listeners);
         let shareable = listeners.filter(|listener| listener.is_shareable());
         shareable.map(|listener| listener.address.1).collect()
@@ -63,7 +69,7 @@ pub fn name_of(kind: PlanInputKind, key: &ObjectKey) -> String {
     )
 }
 
-/// The entries of an entrance's `status.loadBalancer.ingress`, or why it has none.
+/// The entries of an entrance's `status.loadBalancer.ingress`, or why it has none. An internal one has its cluster IPs instead.
 pub fn addresses(context: &PlanContext<'_>, entrance: &str) -> Result<Vec<Value>, Option<String>> {
     let service = context
         .get(
@@ -71,6 +77,11 @@ pub fn addresses(context: &PlanContext<'_>, entrance: &str) -> Result<Vec<Value>
             &ObjectKey::new(INGRESS_NAMESPACE, entrance),
         )
         .ok_or(None)?;
+
+    if is_internal(&service) {
+        let cluster_ips = items(&service.spec["clusterIPs"]).iter();
+        return Ok(cluster_ips.map(|address| json!({"ip": address})).collect());
+    }
 
     match items(&service.status["loadBalancer"]["ingress"]) {
         [] => {

@@ -15,7 +15,7 @@ use super::attach;
 use super::context::{PlanContext, PlanInputKind};
 use super::ingresses::ownership;
 use super::plan::{self, PlanProblem};
-use crate::config::{CertificateConfig, CompiledConfig, EVERY_HOST, ListenerConfig, SharedHost};
+use crate::config::{CertificateConfig, CompiledConfig, EVERY_HOST, ListenerConfig, SharedHost, is_internal};
 
 /// Number of warnings about the hosts of one object. Each becomes an event.
 const WARNINGS_MAX: usize = 8;
@@ -44,7 +44,7 @@ pub fn claim<'a>(
             &ObjectKey::new(INGRESS_NAMESPACE, entrance),
         );
 
-        if service.is_some_and(|service| has_own_address(&service)) {
+        if service.is_some_and(|service| has_own_address(&service) || is_internal(&service)) {
             continue;
         }
 

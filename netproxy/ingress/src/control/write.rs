@@ -7,7 +7,7 @@ use netproxy::views::{NAMESPACES, SERVICES, SLICES, UntypedObject, items};
 
 use super::context::PlanInputKind;
 use super::plan::{self, ConfigPlan};
-use crate::config::{CompiledConfig, KEY, SECRETS, SOURCE};
+use crate::config::{CompiledConfig, INTERNAL_TYPE, KEY, SECRETS, SOURCE};
 
 /// The label with the [`ConfigState`] of a configuration, unless that is `Served`.
 const PROTECTION: &str = "kontiki.local/protection";
@@ -117,7 +117,14 @@ impl PlanWriter<'_> {
         let has_address = present
             .is_none_or(|service| plan.address.is_null() || service.spec["loadBalancerIP"] == plan.address);
 
-        if has_ports && has_address {
+        let service_type = if plan.is_internal {
+            INTERNAL_TYPE
+        } else {
+            "LoadBalancer"
+        };
+        let has_type = present.is_none_or(|service| service.spec["type"] == service_type);
+
+        if has_ports && has_address && has_type {
             let Some(slice) = present.and_then(slice_for_another_balancer) else {
                 return Ok(());
             };
@@ -131,7 +138,7 @@ impl PlanWriter<'_> {
 
         self.namespace().await?;
 
-        let mut spec = json!({"type": "LoadBalancer", "ipFamilyPolicy": "PreferDualStack", "ports": ports});
+        let mut spec = json!({"type": service_type, "ipFamilyPolicy": "PreferDualStack", "ports": ports});
 
         if plan.address.is_string() {
             spec["loadBalancerIP"] = plan.address.clone();

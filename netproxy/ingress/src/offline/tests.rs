@@ -604,6 +604,46 @@ fn gateway(cluster: &mut OfflineIngress, name: &str, listener: impl Fn(u16) -> V
     cluster.settle();
 }
 
+/// The local Gateway of Knative shared port 80 with the others, so its private Services answered clients outside the cluster.
+#[test]
+fn an_internal_gateway_has_its_cluster_ip_and_shares_no_port() {
+    let mut cluster = cluster();
+    cluster.apply(&json!({"kind": "GatewayClass", "metadata": {"name": "c"}, "spec": {"controllerName": "kontiki.local/ingress"}}));
+
+    let entrance = crate::ConfigState::secret("Gateway", &ObjectKey::new("a", "g")).unwrap();
+    let metadata = json!({"namespace": entrance.namespace, "name": entrance.name});
+    let spec = json!({"type": "NodePort", "clusterIPs": ["10.96.0.7"]});
+    cluster.apply(&json!({"kind": "Service", "metadata": metadata, "spec": spec}));
+
+    let internal = json!({"type": "kontiki.local/ClusterIP"});
+
+    for (addresses, reason) in [
+        (json!([{"type": "kontiki.local/ClusterIp"}]), "UnsupportedAddress"),
+        (
+            json!([{"type": "kontiki.local/ClusterIP", "value": "10.96.0.8"}]),
+            "UnsupportedAddress",
+        ),
+        (json!([internal, {"type": "IPAddress"}]), "UnsupportedAddress"),
+        (json!([internal]), "Accepted"),
+    ] {
+        let listener = json!({"name": "http", "protocol": "HTTP", "port": 80});
+        let spec = json!({"gatewayClassName": "c", "addresses": addresses, "listeners": [listener]});
+        cluster.apply(&json!({"kind": "Gateway", "metadata": {"namespace": "a", "name": "g"}, "spec": spec}));
+        cluster.settle();
+
+        let status = &cluster.outcomes["Gateway/a/g"].status;
+        assert_eq!(text(&status["conditions"][0]["reason"]), reason);
+        assert!(cluster.shared_ports[&entrance.name].is_empty());
+    }
+
+    let status = &cluster.outcomes["Gateway/a/g"].status;
+    assert_eq!(
+        status["addresses"],
+        json!([{"type": "IPAddress", "value": "10.96.0.7"}])
+    );
+    assert_eq!(text(&status["conditions"][1]["reason"]), "Programmed");
+}
+
 #[test]
 fn listeners_whose_certificates_do_not_fit_are_not_programmed() {
     let mut cluster = cluster();

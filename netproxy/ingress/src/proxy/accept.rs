@@ -20,6 +20,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 
 use super::client_tls::PresentedChain;
+use super::clients::AdmittedClients;
 use super::effort::WorkBudget;
 use super::forwarded::ForwardedClient;
 use super::memory::HEAD_BYTES_MAX;
@@ -70,6 +71,7 @@ pub async fn serve(
     ranges: netproxy::model::OpenRanges,
     (proxy, workers): (Arc<IngressProxy>, Arc<ProxyWorkers>),
     address: ListenerAddress,
+    clients: AdmittedClients,
 ) {
     let mut tls = tls_config(
         Arc::new(CertificateResolver(proxy.table.clone(), address.clone())),
@@ -85,6 +87,10 @@ pub async fn serve(
 
     loop {
         let (stream, from) = netproxy::listen::accept_within(&listener, &ranges).await;
+
+        if !clients.include(from) {
+            continue;
+        }
 
         let Some((is_tls, settings)) = proxy.table.listener(&address) else {
             continue;

@@ -13,6 +13,7 @@ use node_problems::{NodeProblem, NodeProblems};
 use tokio::net::UdpSocket;
 use tokio::task::JoinSet;
 
+use super::clients::AdmittedClients;
 use super::endpoints::fingerprint;
 use super::relay::IngressProxy;
 use super::rule::ActiveBackend;
@@ -30,6 +31,7 @@ struct DatagramListener {
     socket: UdpSocket,
     proxy: Arc<IngressProxy>,
     address: ListenerAddress,
+    clients: AdmittedClients,
 }
 
 struct DatagramFlow {
@@ -45,6 +47,7 @@ pub async fn listen(
     (addresses, port): (Vec<IpAddr>, u16),
     (proxy, workers): (Arc<IngressProxy>, Arc<ProxyWorkers>),
     address: ListenerAddress,
+    clients: AdmittedClients,
     problems: &NodeProblems,
 ) {
     let mut sockets = JoinSet::new();
@@ -52,8 +55,9 @@ pub async fn listen(
     for own in addresses {
         let proxy = proxy.clone();
         let address = address.clone();
+        let clients = clients.clone();
         let binding = bind((own, port).into(), problems.clone());
-        let serving = async move { serve(binding.await, proxy, address).await };
+        let serving = async move { serve(binding.await, proxy, address, clients).await };
         sockets.spawn_on(serving, &workers.least_busy().runtime);
     }
 
@@ -72,11 +76,17 @@ async fn bind(address: SocketAddr, problems: NodeProblems) -> UdpSocket {
     }
 }
 
-pub async fn serve(socket: UdpSocket, proxy: Arc<IngressProxy>, address: ListenerAddress) {
+pub async fn serve(
+    socket: UdpSocket,
+    proxy: Arc<IngressProxy>,
+    address: ListenerAddress,
+    clients: AdmittedClients,
+) {
     let listener = Arc::new(DatagramListener {
         socket,
         proxy,
         address,
+        clients,
     });
     let mut flows = HashMap::<SocketAddr, Arc<DatagramFlow>>::new();
     let mut answering = JoinSet::new();
@@ -126,6 +136,10 @@ pub async fn serve(socket: UdpSocket, proxy: Arc<IngressProxy>, address: Listene
 
 impl DatagramListener {
     async fn open(&self, client: SocketAddr) -> Option<DatagramFlow> {
+        if !self.clients.include(client) {
+            return None;
+        }
+
         let rule = self
             .proxy
             .table

@@ -133,6 +133,7 @@ async fn start() -> SocketAddr {
         netproxy::model::OpenRanges::default(),
         (proxy, start_workers().await),
         ("gateway".to_owned(), 80),
+        AdmittedClients::All,
     ));
 
     address

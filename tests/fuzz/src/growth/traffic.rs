@@ -351,6 +351,7 @@ impl Cluster {
         let options = || ingress::IngressProxyOptions {
             addresses: vec![LOOPBACK],
             node_ports: OpenRanges::new([IpRange::around(LOOPBACK, 8)]),
+            pod_ranges: Default::default(),
             logs_requests: false,
             metrics: netproxy::ProxyMetrics::default(),
             problems: Default::default(),

@@ -116,6 +116,7 @@ impl IngressFixture {
                 Default::default(),
                 (self.proxy.clone(), self.workers.clone()),
                 (entrance.to_owned(), port),
+                AdmittedClients::All,
             );
 
             self.listeners.push(AbortOnDropHandle::new(tokio::spawn(serving)));

@@ -415,7 +415,8 @@ async fn a_tcp_route_lets_the_server_speak_first_and_a_udp_route_returns_its_ans
     );
     cluster.apply(&json!({"kind": "Service", "metadata": metadata("a/dns"), "spec": {"ports": [{"port": 80, "protocol": "UDP"}]}}));
 
-    let serving = datagrams::serve(front, cluster.proxy.clone(), udp_address(&entrance("a/g"), 80));
+    let listener = udp_address(&entrance("a/g"), 80);
+    let serving = datagrams::serve(front, cluster.proxy.clone(), listener, AdmittedClients::All);
     let _serving = AbortOnDropHandle::new(tokio::spawn(serving));
     let mut sources = Vec::new();
     let mut room = [0; 16];
