@@ -11,6 +11,7 @@ use serde::Deserialize;
 use crate::dns_fallback::ResolverNode;
 use crate::model::IpRange;
 use crate::routes::WIREGUARD_KEY;
+use crate::views::decoded_host_addresses;
 
 /// A node reports its addresses itself, and every other node keeps them.
 const ADDRESSES_MAX: usize = 64;
@@ -55,14 +56,13 @@ impl NodeAddresses {
     }
 
     pub fn resolver(&self) -> ResolverNode {
-        let entries = self.status.addresses.iter().flatten();
+        let entries = decoded_host_addresses(self.status.addresses.as_deref().unwrap_or_default());
         let ranges = self.spec.pod_cidrs.iter().flatten();
         let mut conditions = self.status.conditions.iter().flatten();
         let annotations = self.metadata.annotations.as_ref();
 
         ResolverNode {
             internal_addresses: entries
-                .filter(|entry| entry.type_ == "InternalIP")
                 .filter_map(|entry| entry.address.parse().ok())
                 .take(ADDRESSES_MAX)
                 .collect(),

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use controller_runtime::{Cache, CacheChange, Client, ObjectMetadata, ObjectView, ResourceType, WatchSource};
 use futures::future::BoxFuture;
 use json_tree::Value;
+use k8s_openapi::api::core::v1::NodeAddress;
 use serde::Deserialize;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
@@ -117,6 +118,30 @@ pub fn port(value: &Value) -> Option<u16> {
     value.as_u64()?.try_into().ok()
 }
 
+/// The entries in the status of a node at which the other hosts reach it.
+pub fn host_addresses(status: &Value) -> impl Iterator<Item = &Value> {
+    let all = items(&status["addresses"]).iter();
+    let wanted = host_address_type(all.clone().map(|entry| text(&entry["type"])));
+    all.filter(move |entry| entry["type"] == wanted)
+}
+
+/// Like [`host_addresses`], for a decoded list.
+pub fn decoded_host_addresses(all: &[NodeAddress]) -> impl Iterator<Item = &NodeAddress> {
+    let wanted = host_address_type(all.iter().map(|entry| entry.type_.as_str()));
+    all.iter().filter(move |entry| entry.type_ == wanted)
+}
+
+/// A cloud-controller-manager lists only external addresses for a machine without a private network.
+///
+/// Upstream: `GetNodeHostIPs`.
+fn host_address_type<'a>(mut listed: impl Iterator<Item = &'a str>) -> &'static str {
+    if listed.any(|kind| kind == "InternalIP") {
+        "InternalIP"
+    } else {
+        "ExternalIP"
+    }
+}
+
 /// Returns a condition. It keeps the transition time that it has in `old`, a list, unless its status has changed.
 pub fn condition(
     old: &Value,
@@ -196,9 +221,7 @@ impl From<UntypedObject> for Node {
 
         let is_used = is_ready && !metadata.labels.contains_key(EXCLUDED_FROM_BALANCERS);
 
-        let internal = items(&status["addresses"])
-            .iter()
-            .filter(|found| is_used && found["type"] == "InternalIP");
+        let internal = host_addresses(&status).filter(|_| is_used);
 
         Self {
             metadata,
@@ -237,5 +260,38 @@ impl Node {
 impl ObjectView for Node {
     fn metadata(&self) -> &ObjectMetadata {
         &self.metadata
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use json_tree::json;
+
+    use super::*;
+
+    /// After a cloud-controller-manager had listed the address of each node as external, the nodes had no routes to each other.
+    #[test]
+    fn a_node_is_reached_at_an_external_address_only_if_it_has_no_internal_one() {
+        let name = json!({"type": "Hostname", "address": "a"});
+        let internal = json!({"type": "InternalIP", "address": "10.0.0.1"});
+        let external = json!({"type": "ExternalIP", "address": "192.0.2.1"});
+
+        for (listed, expected) in [
+            (json!([name, external, internal]), &["10.0.0.1"][..]),
+            (json!([name, external]), &["192.0.2.1"]),
+            (json!([name]), &[]),
+        ] {
+            let status = json!({"addresses": listed});
+            let found: Vec<_> = host_addresses(&status)
+                .map(|entry| text(&entry["address"]))
+                .collect();
+            assert_eq!(found, expected);
+
+            let decoded: Vec<NodeAddress> = json_tree::from_value(listed).unwrap();
+            let found: Vec<_> = decoded_host_addresses(&decoded)
+                .map(|entry| entry.address.as_str())
+                .collect();
+            assert_eq!(found, expected);
+        }
     }
 }

@@ -9,7 +9,7 @@ use serde::Deserialize;
 
 use super::destinations::HostDestination;
 use crate::model::{IpFamily, IpRange};
-use crate::views::{CacheGroup, NODES, items, text};
+use crate::views::{CacheGroup, NODES, host_addresses, items, text};
 
 const ENDPOINTS: ResourceType = ResourceType::namespaced("", "v1", "endpoints", "Endpoints");
 
@@ -75,9 +75,7 @@ impl From<ClusterHostFields> for ClusterHost {
         }: ClusterHostFields,
     ) -> Self {
         // A node writes its own status, and has at most one address of each family.
-        let internal = items(&status["addresses"])
-            .iter()
-            .filter(|found| found["type"] == "InternalIP");
+        let internal = host_addresses(&status);
 
         let servers = items(&subsets)
             .iter()

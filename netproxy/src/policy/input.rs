@@ -7,7 +7,7 @@ use json_tree::Value;
 use serde::Deserialize;
 
 use crate::model::{IpRange, Protocol, protocol};
-use crate::views::{UntypedObject, items, port, text};
+use crate::views::{UntypedObject, host_addresses, items, port, text};
 
 /// The resource of [`NetworkPolicy`].
 pub const POLICIES: ResourceType =
@@ -146,11 +146,7 @@ impl From<UntypedObject> for Node {
             .iter()
             .filter_map(|range| Some(IpRange::parse(text(range))?.first()));
 
-        let internal = items(&status["addresses"])
-            .iter()
-            .filter(|found| found["type"] == "InternalIP");
-
-        let internal = internal.filter_map(|found| text(&found["address"]).parse().ok());
+        let internal = host_addresses(&status).filter_map(|found| text(&found["address"]).parse().ok());
 
         Self {
             metadata,

@@ -10,6 +10,7 @@ use super::overlay::VxlanEntry;
 use super::underlay::Underlay;
 use super::wireguard::{self, WireGuardPeer};
 use crate::model::{IpFamily, IpRange};
+use crate::views::decoded_host_addresses;
 
 /// The annotation with the networks that a node is connected to, separated by commas.
 pub(crate) const NETWORKS: &str = "kontiki.local/networks";
@@ -241,12 +242,11 @@ impl RoutingView<'_> {
 
 /// The addresses of a node that packets can be sent to.
 fn addresses(node: &Node) -> Vec<IpAddr> {
-    let status = node.status.as_ref().and_then(|status| status.addresses.as_ref());
-
-    let listed = status
-        .into_iter()
-        .flatten()
-        .filter(|address| address.type_ == "InternalIP");
+    let status = node
+        .status
+        .as_ref()
+        .and_then(|status| status.addresses.as_deref());
+    let listed = decoded_host_addresses(status.unwrap_or_default());
 
     let parsed = listed.filter_map(|address| Some(address.address.parse::<IpAddr>().ok()?.to_canonical()));
 

@@ -6,6 +6,7 @@ use access::seal::Keyring;
 use command::failure::{Failure, FailureCode};
 use controller_runtime::ResourceType;
 use k8s::k8s_openapi::api::core::v1::Node;
+use netproxy::views::decoded_host_addresses;
 use raft_store::Store;
 use values::command_line;
 
@@ -76,11 +77,8 @@ fn conflict(known: Node, name: &str, own: IpAddr) -> Option<Failure> {
         .and_then(|status| status.addresses)
         .unwrap_or_default();
 
-    let address = addresses
-        .into_iter()
-        .find(|address| address.type_ == "InternalIP");
-
-    let address = address.map_or_else(|| "another host".to_owned(), |address| address.address);
+    let address = decoded_host_addresses(&addresses).next();
+    let address = address.map_or_else(|| "another host".to_owned(), |address| address.address.clone());
 
     if !is_ready || address == own.to_string() {
         return None;

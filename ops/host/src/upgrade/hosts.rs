@@ -10,7 +10,7 @@ use std::net::IpAddr;
 use command::failure::{Failure, FailureCode};
 use json_tree::Value;
 use kontiki_cluster::peers::{ListedMember, MemberList, MemberRole};
-use netproxy::views::{items, text};
+use netproxy::views::{host_addresses, items, text};
 
 use crate::files::BINARY;
 use crate::role::ServiceRole;
@@ -21,7 +21,7 @@ const PACKAGED: &str = "/usr/bin/kontiki";
 const BEHIND_MAX: u64 = 1000;
 
 /// A server or a worker node that an upgrade may change.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct UpgradeHost {
     /// The name by which the user selects it.
     pub name: String,
@@ -33,6 +33,8 @@ pub struct UpgradeHost {
     pub address: Option<String>,
     /// The name of its Node; `None` for a witness, and for a server without a node.
     pub node: Option<String>,
+    /// The label `kubernetes.io/hostname` of that Node, or else its name.
+    pub hostname: Option<String>,
     /// The version of Kontiki. A worker node without one runs another kubelet.
     pub version: Option<String>,
     /// Whether it is a server that does not answer.
@@ -76,8 +78,10 @@ pub fn list(servers: &MemberList, nodes: &[Value]) -> Vec<UpgradeHost> {
             .iter()
             .position(is_own)
             .filter(|_| !member.is_witness)
-            .map(|index| workers.remove(index).name);
+            .map(|index| workers.remove(index));
 
+        let hostname = node.as_ref().and_then(|node| node.hostname.clone());
+        let node = node.map(|node| node.name);
         let name = node.clone().unwrap_or_else(|| servers.handle(member).to_owned());
         let id = member.id.clone();
         let version = member.version.clone();
@@ -92,6 +96,7 @@ pub fn list(servers: &MemberList, nodes: &[Value]) -> Vec<UpgradeHost> {
             id,
             address,
             node,
+            hostname,
             version,
             is_down: member.reachable == Some(false),
             boot: String::new(),
@@ -139,12 +144,10 @@ impl UpgradeHost {
         let info = &node["status"]["nodeInfo"];
 
         // A node reports its addresses itself, so only an IP address is passed on to ssh.
-        let mut addresses = items(&node["status"]["addresses"])
-            .iter()
-            .filter(|one| one["type"] == "InternalIP");
-
+        let mut addresses = host_addresses(&node["status"]);
         let address = addresses.find_map(|one| text(&one["address"]).parse::<IpAddr>().ok());
         let version = text(&info["kubeletVersion"]).split_once("+kontiki");
+        let hostname = node["metadata"]["labels"]["kubernetes.io/hostname"].as_str();
 
         Self {
             name: name.to_owned(),
@@ -152,6 +155,7 @@ impl UpgradeHost {
             id: text(&node["metadata"]["uid"]).to_owned(),
             address: address.map(|address| address.to_string()),
             node: Some(name.to_owned()),
+            hostname: Some(hostname.unwrap_or(name).to_owned()),
             version: version.map(|(_, own)| own.trim_start_matches('.').to_owned()),
             is_down: false,
             boot: text(&info["bootID"]).to_owned(),

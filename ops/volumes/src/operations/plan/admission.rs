@@ -643,9 +643,13 @@ fn not_built_in(label: &str) -> Failure {
     conflict(format!("the claim {label} has no built-in volume")).fix("use the tools of its storage driver")
 }
 
+/// The internal addresses of a node, or the external ones if its cloud has listed no others.
 fn addresses(node: &Value) -> impl Iterator<Item = IpAddr> {
-    list_at(node, "status.addresses")
-        .iter()
-        .filter(|address| address["type"] == "InternalIP")
+    let all = list_at(node, "status.addresses");
+    let has_internal = all.iter().any(|address| address["type"] == "InternalIP");
+    let wanted = if has_internal { "InternalIP" } else { "ExternalIP" };
+
+    all.iter()
+        .filter(move |address| address["type"] == wanted)
         .filter_map(|address| str_at(address, "address").parse().ok())
 }

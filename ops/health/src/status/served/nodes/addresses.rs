@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use netproxy::views::{UntypedObject, items, text};
+use netproxy::views::{UntypedObject, host_addresses, text};
 
 use crate::status::catalog::FindingName;
 use crate::status::finding::HealthFinding;
@@ -16,9 +16,7 @@ pub(super) fn shared(nodes: &[UntypedObject]) -> Option<HealthFinding> {
     let mut owners = BTreeMap::<IpAddr, Vec<&str>>::new();
 
     for node in nodes.iter().filter(|node| is_addressed_directly(node)) {
-        let internal = items(&node.status["addresses"])
-            .iter()
-            .find(|entry| entry["type"] == "InternalIP");
+        let internal = host_addresses(&node.status).next();
 
         if let Some(address) = internal.and_then(|entry| text(&entry["address"]).parse().ok()) {
             owners.entry(address).or_default().push(&node.metadata.name);
