@@ -18,6 +18,8 @@ use crate::runtime::support::RuntimeSupport;
 
 /// Annotation of a node whose volumes are attached by the controllers.
 pub const MANAGED: &str = "volumes.kubernetes.io/controller-managed-attach-detach";
+/// Annotation that tells a cloud-controller-manager which addresses of the machine the node uses.
+pub const PROVIDED_ADDRESSES: &str = "alpha.kubernetes.io/provided-node-ip";
 
 /// The features that the scheduler and the API server may rely on, sorted. Every node has all of them.
 const DECLARED_FEATURES: [&str; 4] = [
@@ -70,19 +72,20 @@ pub fn own_labels(options: &AgentOptions, facts: &HostFacts) -> BTreeMap<String,
     own.chain(options.node_labels.iter().cloned()).collect()
 }
 
+/// Returns the value of [`PROVIDED_ADDRESSES`], or `None` without a cloud provider.
+pub fn provided_addresses(options: &AgentOptions) -> Option<String> {
+    let addresses = std::iter::once(options.node_ip).chain(options.node_ip_secondary);
+    let addresses: Vec<String> = addresses.map(|address| address.to_string()).collect();
+    options.has_cloud_provider.then(|| addresses.join(","))
+}
+
 /// Returns the Node object to register.
 pub fn fresh(options: &AgentOptions, facts: &HostFacts, observation: &NodeObservation) -> Node {
     let mut annotations = BTreeMap::from([(MANAGED.to_owned(), "true".to_owned())]);
     let mut taints = options.node_taints.clone();
 
-    if options.has_cloud_provider {
-        let addresses = std::iter::once(options.node_ip).chain(options.node_ip_secondary);
-        let addresses: Vec<String> = addresses.map(|address| address.to_string()).collect();
-
-        annotations.insert(
-            "alpha.kubernetes.io/provided-node-ip".to_owned(),
-            addresses.join(","),
-        );
+    if let Some(addresses) = provided_addresses(options) {
+        annotations.insert(PROVIDED_ADDRESSES.to_owned(), addresses);
 
         taints.push(k8s_openapi::api::core::v1::Taint {
             key: "node.cloudprovider.kubernetes.io/uninitialized".to_owned(),

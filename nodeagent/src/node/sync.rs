@@ -104,7 +104,7 @@ pub async fn get(context: &AgentContext) -> Result<Node, kube::Error> {
     request::within(request::SHORT, client.get(&nodes, "", &context.options.node_name)).await
 }
 
-/// Corrects the labels and the annotation of a node that was registered earlier.
+/// Corrects the labels and the annotations of a node that was registered earlier.
 async fn relabel(context: &AgentContext, node: Node) -> Result<Node, kube::Error> {
     let own = object::own_labels(&context.options, &context.facts);
     let present = node.metadata.labels.clone().unwrap_or_default();
@@ -114,20 +114,21 @@ async fn relabel(context: &AgentContext, node: Node) -> Result<Node, kube::Error
         .filter(|(key, value)| present.get(key) != Some(value))
         .collect();
 
-    let has = |key: &str| {
-        node.metadata
-            .annotations
-            .as_ref()
-            .is_some_and(|all| all.contains_key(key))
-    };
+    let annotation = |key: &str| node.metadata.annotations.as_ref()?.get(key);
+    let provided = object::provided_addresses(&context.options);
+    let has_provided = annotation(object::PROVIDED_ADDRESSES) == provided.as_ref();
 
-    if missing.is_empty() && has(object::MANAGED) {
+    if missing.is_empty() && annotation(object::MANAGED).is_some() && has_provided {
         return Ok(node);
     }
 
     let mut metadata = json!({ "labels": missing, "annotations": { object::MANAGED: "true" } });
 
-    if !has(SPACE) {
+    if !has_provided {
+        metadata["annotations"][object::PROVIDED_ADDRESSES] = json!(provided);
+    }
+
+    if annotation(SPACE).is_none() {
         metadata["annotations"][SPACE] = volumes::reclaim::first_space(context).await.into();
     }
 

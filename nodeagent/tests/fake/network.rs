@@ -64,3 +64,32 @@ fn a_node_of_a_cloud_waits_to_be_initialized() {
         agent.stop().await;
     });
 }
+
+/// The annotation was written only at the first registration. A cloud-controller-manager refuses a node with an outdated one.
+#[test]
+fn a_registered_node_tells_a_cloud_its_address_only_while_it_has_a_provider() {
+    single_threaded().block_on(async {
+        let bench = Bench::new();
+
+        for (name, has_cloud_provider) in [("before", false), ("during", true), ("after", false)] {
+            let options = nodeagent::AgentOptions {
+                has_cloud_provider,
+                ..bench.options()
+            };
+
+            let expected = has_cloud_provider.then(|| options.node_ip.to_string());
+            bench.api.put(PODS, pod(name, "Always", &["a"]));
+            let agent = bench.start_with(options);
+            bench.until(name, "it runs", is_ready).await;
+
+            let node = bench
+                .api
+                .get("/api/v1/nodes/node-a")
+                .expect("the node is registered");
+            let provided = &node["metadata"]["annotations"]["alpha.kubernetes.io/provided-node-ip"];
+            assert_eq!(provided.as_str(), expected.as_deref());
+
+            agent.stop().await;
+        }
+    });
+}
