@@ -31,6 +31,11 @@ use plan::{LABEL, ManifestRecord, NAMESPACE, ObjectId, ServerFile};
 pub const FOLDER: &str = "manifests";
 /// The user in the audit log and in the history.
 pub const USER: &str = "kontiki:manifests";
+/// The API group of the HelmCharts of k3s. Users bring them along with their manifests.
+pub const HELM_GROUP: &str = "helm.cattle.io";
+/// The next step for HelmCharts in a cluster without their controller.
+pub const ADD_HELM_CONTROLLER: &str = "add the Helm controller of k3s: put deploy-cluster-scoped.yaml from \
+    https://github.com/k3s-io/helm-controller/releases into the directory of manifests";
 const CONFIG_MAPS: ResourceType = ResourceType::namespaced("", "v1", "configmaps", "ConfigMap");
 /// Time between two readings of the folder. A file counts once it was the same in both.
 const SCAN_EVERY: Duration = Duration::from_secs(2);

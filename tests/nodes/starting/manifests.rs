@@ -20,6 +20,25 @@ const THING: &str = "{apiVersion: test.example/v1, kind: Thing, metadata: {name:
 {apiVersion: v1, kind: Namespace, metadata: {name: shop}}
 ";
 
+/// The definition of HelmCharts, as a cluster has it after an import from k3s.
+const HELM_DEFINITION: &str = "
+{apiVersion: apiextensions.k8s.io/v1, kind: CustomResourceDefinition, metadata: {name: helmcharts.helm.cattle.io}, spec: {
+  group: helm.cattle.io, scope: Namespaced, names: {kind: HelmChart, plural: helmcharts},
+  versions: [{name: v1, served: true, storage: true, schema: {openAPIV3Schema: {type: object}}}]}}
+";
+
+const HELM_CHARTS: &str = "
+{apiVersion: helm.cattle.io/v1, kind: HelmChart, metadata: {name: ignored, annotations: {helmcharts.helm.cattle.io/unmanaged: ''}}}
+---
+{apiVersion: helm.cattle.io/v1, kind: HelmChart, metadata: {name: own, annotations: {helmcharts.cattle.io/managed-by: own}}}
+---
+{apiVersion: helm.cattle.io/v1, kind: HelmChart, metadata: {name: shop}}
+";
+
+/// The years in which a Lease was renewed. No controller runs that would keep it fresh.
+const HELD: u16 = 2999;
+const EXPIRED: u16 = 2020;
+
 /// ConfigMaps with these names and one value.
 fn maps(names: &str, value: &str) -> String {
     let map = |name| {
@@ -181,6 +200,56 @@ async fn manifests_are_applied_and_pruned_only_without_doubt() -> Result<()> {
     site.shell("rm b/server/manifests/other.yaml")?;
     status_has(&site, &["1 of 1 applied"]).await?;
     has_maps(&site, "moved=two stays=two").await
+}
+
+/// Writes the Lease of a Helm controller, and waits until these HelmCharts lack a controller.
+async fn lease_leaves(site: &Site, metadata: &str, renewed_year: u16, charts: &[&str]) -> Result<()> {
+    let lease = format!(
+        "---\n{{apiVersion: coordination.k8s.io/v1, kind: Lease, metadata: {{{metadata}}},
+        spec: {{leaseDurationSeconds: 45, renewTime: '{renewed_year}-01-01T00:00:00.000000Z'}}}}\n"
+    );
+
+    write(site, "a", "lease.yaml", &lease)?;
+
+    until("the HelmCharts without a controller", async || {
+        let status: Value =
+            serde_json::from_str(&site.shell("$0 status -o json --kubeconfig a.kubeconfig")?)?;
+
+        let findings = status["findings"].as_array().into_iter().flatten();
+        let of_helm = findings.filter(|finding| finding["name"] == "HelmControllerMissing");
+        let items = of_helm.flat_map(|finding| finding["items"].as_array().into_iter().flatten());
+        let subjects: Vec<&str> = items.filter_map(|item| item["subject"].as_str()).collect();
+
+        ensure!(subjects == charts, "{status}");
+        Ok(true)
+    })
+    .await
+}
+
+#[tokio::test]
+async fn the_status_says_how_to_add_the_controller_of_helm_charts() -> Result<()> {
+    let Some(site) = Site::enter()? else { return Ok(()) };
+    let source = "https://github.com/k3s-io/helm-controller/releases";
+
+    write(&site, "a", "charts.yaml", HELM_CHARTS)?;
+    let _a = site.start("a", 11, &[])?;
+    status_has(&site, &["HelmChart shop: the cluster has no such kind", source]).await?;
+
+    write(&site, "a", "definition.yaml", HELM_DEFINITION)?;
+    status_has(&site, &["2 of 2 applied", "default/own, default/shop", source]).await?;
+
+    let own = "helmchart/default/own";
+    let of_cluster = "name: helm-controller-lock, namespace: kube-system";
+
+    lease_leaves(&site, of_cluster, HELD, &[own]).await?;
+    lease_leaves(&site, of_cluster, EXPIRED, &[own, "helmchart/default/shop"]).await?;
+    lease_leaves(
+        &site,
+        "name: own-lock, namespace: default",
+        HELD,
+        &["helmchart/default/shop"],
+    )
+    .await
 }
 
 #[tokio::test]

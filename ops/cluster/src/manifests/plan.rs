@@ -13,6 +13,9 @@ use json_tree::{Value, json};
 use netproxy::views::{UntypedObject, text};
 use serde::{Deserialize, Serialize};
 
+use super::objects::ObjectError;
+use super::{ADD_HELM_CONTROLLER, HELM_GROUP};
+
 /// The namespace and the label of the ConfigMaps with the records.
 pub(super) const NAMESPACE: &str = "kube-system";
 pub(super) const LABEL: &str = "kontiki.local/manifest";
@@ -396,8 +399,8 @@ impl ManifestRecord {
                 "applied"
             }
             Some(_) => {
-                let fix = "correct the file or the cause; it is tried again by itself";
-                findings.extend(self.problems.iter().map(|problem| (problem.clone(), fix)));
+                let problems = self.problems.iter();
+                findings.extend(problems.map(|problem| (problem.clone(), fix_of(problem))));
                 "failed"
             }
         };
@@ -492,6 +495,19 @@ pub(super) fn checksum(bytes: &[u8]) -> String {
         .iter()
         .map(|byte| format!("{byte:02x}"))
         .collect()
+}
+
+/// A record has only the text of a problem.
+fn fix_of(problem: &str) -> &'static str {
+    let without_helm = ObjectError::UnknownKind {
+        api_version: format!("{HELM_GROUP}/v1"),
+    };
+
+    if problem.ends_with(&without_helm.to_string()) {
+        ADD_HELM_CONTROLLER
+    } else {
+        "correct the file or the cause; it is tried again by itself"
+    }
 }
 
 #[cfg(test)]

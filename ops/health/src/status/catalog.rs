@@ -252,6 +252,7 @@ catalog! {
         WebhookSkipped: Info,
         DefinitionNotEstablished: Warning,
         DefinitionNotListable: Warning,
+        HelmControllerMissing: Info,
         NamespaceStuck: Info,
         DnsSettingsIgnored: Info,
     }

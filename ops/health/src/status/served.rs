@@ -17,6 +17,7 @@ mod dns;
 mod drains;
 mod extensions;
 mod gateways;
+mod helm_charts;
 mod images;
 mod ingresses;
 mod jobs;
@@ -96,6 +97,7 @@ const CLUSTER_CHECKS: &[(&str, ObjectCheck)] = &[
         extensions::check_namespaces(sources).boxed()
     }),
     ("definitions", |sources| definitions::check(sources).boxed()),
+    ("helm-charts", |sources| helm_charts::check(sources).boxed()),
     ("dns-settings", |sources| dns::check(sources).boxed()),
     ("cordons", |sources| cordons::check(sources).boxed()),
 ];

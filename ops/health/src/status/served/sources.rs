@@ -29,7 +29,8 @@ use super::memory::VersionMemory;
 
 pub(super) const CONFIG_MAPS: ResourceType = ResourceType::namespaced("", "v1", "configmaps", "ConfigMap");
 const EVENTS: ResourceType = ResourceType::namespaced("", "v1", "events", "Event");
-const LEASES: ResourceType = ResourceType::namespaced("coordination.k8s.io", "v1", "leases", "Lease");
+pub(super) const LEASES: ResourceType =
+    ResourceType::namespaced("coordination.k8s.io", "v1", "leases", "Lease");
 /// The duration of the Lease of a node, unless it is the only host of its cluster.
 const LEASE_USUAL: SignedDuration = SignedDuration::from_secs(40);
 /// The time before the end of its Lease from which a node counts as silent.
