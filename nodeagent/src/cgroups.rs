@@ -118,6 +118,7 @@ impl Cgroups {
         let names = CgroupNames {
             root: config.root,
             driver,
+            is_cri_o: false,
         };
 
         Cgroups {
@@ -130,6 +131,13 @@ impl Cgroups {
             burstable: Mutex::default(),
             protected: Mutex::default(),
         }
+    }
+
+    /// Looks for the cgroups of containers where the runtime with this name creates them.
+    #[must_use]
+    pub fn of_runtime(mut self, name: &str) -> Self {
+        self.names.is_cri_o = name == crate::runtime::crio::NAME;
+        self
     }
 
     /// Returns what the limits of containers depend on.

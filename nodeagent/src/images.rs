@@ -30,6 +30,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
+use node_problems::{NodeProblem, NodeProblems};
 use proto::cri::{AuthConfig, Image};
 use tokio::sync::{OnceCell, watch};
 
@@ -54,7 +55,7 @@ use crate::model::gates::NodeGates;
 use crate::model::spec;
 use crate::model::waiting::{ContainerWaiting, PullState};
 use crate::objects::PodObjectCache;
-use crate::runtime::{ContainerRuntime, RuntimeError};
+use crate::runtime::{ContainerRuntime, RuntimeError, containerd};
 use crate::settings::KubeletConfiguration;
 use crate::state::StateDb;
 
@@ -93,6 +94,7 @@ pub struct ImageSettings<'a> {
     pub kubelet: &'a KubeletConfiguration,
     pub gates: &'a watch::Sender<NodeGates>,
     pub runtime_endpoint: &'a str,
+    pub runtime_name: &'a str,
     /// How users bring an image to this node if it cannot be pulled.
     pub advice: Option<&'a str>,
     /// A client of the servers, and the name and the architecture of this node, if images can come from other nodes.
@@ -103,6 +105,8 @@ pub struct ImageSettings<'a> {
 #[derive(Clone)]
 pub struct ImagePuller {
     pub runtime: Arc<dyn ContainerRuntime>,
+    /// Everything but a plain pull needs containerd.
+    runtime_name: String,
     /// Source of the pull secrets.
     pub objects: PodObjectCache,
     pub recorder: NodeEventRecorder,
@@ -149,6 +153,7 @@ impl ImagePuller {
             kubelet,
             gates,
             runtime_endpoint: endpoint,
+            runtime_name,
             advice,
             cluster,
         } = settings;
@@ -168,6 +173,7 @@ impl ImagePuller {
             peers: cluster.map(peers),
             ledger: PullRecords::new(state.clone(), runtime.as_ref()).await,
             runtime,
+            runtime_name: runtime_name.to_owned(),
             objects,
             recorder,
             advice: advice.map(str::to_owned),
@@ -181,7 +187,11 @@ impl ImagePuller {
     }
 
     /// Does what has to precede the first pod: imports the archives, and checks that the runtime follows the settings.
-    pub async fn prepare(&self) {
+    pub async fn prepare(&self, problems: &NodeProblems) {
+        if self.runtime_name != containerd::NAME {
+            return self.report_ignored(problems);
+        }
+
         if let Some(registries) = &self.sources.registries {
             if let Err(error) = self.names.remove_aliases(self.runtime.as_ref()).await {
                 tracing::warn!(%error, "failed to remove the names of interrupted pulls");
@@ -197,6 +207,23 @@ impl ImagePuller {
         self.archives.import(self.runtime.as_ref()).await;
     }
 
+    /// Reports the settings and the files of this node that would need containerd.
+    fn report_ignored(&self, problems: &NodeProblems) {
+        let registries = self.sources.registries.iter();
+        let hosts = registries.flat_map(|registries| registries.hosts().into_keys());
+        let hosts: Vec<String> = hosts
+            .filter(|host| !registries::is_alias(&format!("{host}/")))
+            .collect();
+
+        problems.set_and_log(NodeProblem::RegistriesIgnored, &hosts);
+        problems.set_and_log(NodeProblem::ArchivesIgnored, self.archives.skip());
+    }
+
+    /// Says why this node cannot do `what`, unless its runtime is containerd.
+    fn needs_containerd(&self, what: &str) -> Option<String> {
+        containerd::needed_to(what, &self.runtime_name)
+    }
+
     /// Gives up the pushed images that this node no longer has to keep.
     pub async fn release_pushed(&self) {
         if let Some(peers) = &self.peers {
@@ -206,6 +233,14 @@ impl ImagePuller {
 
     /// Says why mirrors and TLS settings have no effect, if they have none. The administrator may correct that at any time.
     async fn ignored_hosts(&self) -> Result<Option<String>, RuntimeError> {
+        if let Some(why) = self.needs_containerd("use the others") {
+            return Ok(Some(format!(
+                "Of the settings in registries.yaml, the logins alone apply: {why}. Put mirrors and TLS settings into \
+                 the runtime's own configuration; CRI-O reads /etc/containers/registries.conf.d and \
+                 /etc/containers/certs.d."
+            )));
+        }
+
         if self.reads_hosts.load(Ordering::Relaxed) || reads_hosts(self.runtime.as_ref()).await? {
             self.reads_hosts.store(true, Ordering::Relaxed);
             return Ok(None);
@@ -310,7 +345,12 @@ impl ImagePuller {
         }
 
         if let Some(file) = self.archives.outcome().and_then(|outcome| outcome.failed.first()) {
-            return format!(" (the node could not import {file}; its log has the reason)");
+            return match self.needs_containerd("import archives") {
+                Some(why) => {
+                    format!(" (the node has not imported {file}: {why}; put its images into a registry)")
+                }
+                None => format!(" (the node could not import {file}; its log has the reason)"),
+            };
         }
 
         match (&self.advice, policy) {

@@ -256,7 +256,7 @@ async fn run_tasks(
     let mirrors = statics::mirror::SharedMirrorView::default();
 
     let pod_tasks = async {
-        context.images.prepare().await;
+        context.images.prepare(&context.options.problems).await;
         pause::ensure(context.runtime.as_ref(), &context.state).await;
 
         let sources = supervisor::SupervisorSources {
@@ -387,6 +387,7 @@ async fn build_context(
         kubelet: &options.kubelet,
         gates: &gates,
         runtime_endpoint: &options.runtime_endpoint,
+        runtime_name: &runtime_name,
         advice: options.image_advice.as_deref(),
     };
 
@@ -403,7 +404,7 @@ async fn build_context(
         CgroupDriver::Cgroupfs
     });
 
-    let cgroups = Arc::new(Cgroups::new(facts.cgroup_config(&options), driver));
+    let cgroups = Arc::new(Cgroups::new(facts.cgroup_config(&options), driver).of_runtime(&runtime_name));
     options.metrics.set_cgroups(Arc::clone(&cgroups));
 
     let limits_swap = cgroups.host().is_v2 && cgroups.host().limits_swap;

@@ -49,6 +49,8 @@ pub enum NodeProblem {
     BrokenPackage,
     Downgraded,
     DropIn,
+    RegistriesIgnored,
+    ArchivesIgnored,
 
     // The process of an agent.
     Panicked,
@@ -138,7 +140,7 @@ impl NodeProblem {
             ),
             Self::NoSandbox => (
                 "cannot start the sandbox of any pod",
-                "on its host: sudo kontiki check; if that finds nothing, restart containerd or the network plugin",
+                "on its host: sudo kontiki check; if that finds nothing, restart the container runtime or the network plugin",
             ),
             Self::RuntimeReplaced => (
                 "runs a container runtime whose program was replaced",
@@ -155,6 +157,14 @@ impl NodeProblem {
             Self::DropIn => (
                 "does not apply settings of containerd",
                 "on its host, correct the file in /etc/kontiki/containerd.d; this shows the whole error: sudo kontiki check",
+            ),
+            Self::RegistriesIgnored => (
+                "ignores the mirrors and TLS settings of registries.yaml, because its runtime is not containerd",
+                "on its host, move them to the runtime's own configuration, for CRI-O in /etc/containers, and restart Kontiki",
+            ),
+            Self::ArchivesIgnored => (
+                "imports no image archives, because its runtime is not containerd",
+                "put the images into a registry or load them with the runtime's tools; then remove the files, and restart Kontiki there",
             ),
 
             Self::Panicked => (

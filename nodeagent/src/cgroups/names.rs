@@ -9,6 +9,8 @@ pub(super) struct CgroupNames {
     /// The parent of all pods' cgroups, such as `/kubepods`. If empty, the agent creates no cgroups.
     pub root: String,
     pub driver: CgroupDriver,
+    /// CRI-O gives the cgroups of containers other names than containerd.
+    pub is_cri_o: bool,
 }
 
 impl CgroupNames {
@@ -27,7 +29,9 @@ impl CgroupNames {
         let pod = self.pod(class, uid);
 
         match self.driver {
+            CgroupDriver::Cgroupfs if self.is_cri_o => format!("{pod}/crio-{id}"),
             CgroupDriver::Cgroupfs => format!("{pod}/{id}"),
+            CgroupDriver::Systemd if self.is_cri_o => format!("{pod}/crio-{id}.scope"),
             CgroupDriver::Systemd => format!("{pod}/cri-containerd-{id}.scope"),
         }
     }
@@ -90,11 +94,33 @@ pub(super) fn unit(path: &str) -> &str {
 mod tests {
     use super::*;
 
+    /// With the names of containerd, containers of CRI-O had no usage, and no resize of them saw their memory.
+    #[test]
+    fn containers_of_cri_o_have_its_prefix() {
+        let container = |driver| {
+            let names = CgroupNames {
+                root: "/kubepods".into(),
+                driver,
+                is_cri_o: true,
+            };
+
+            names.container(QosClass::Guaranteed, "a", "x")
+        };
+
+        assert_eq!(container(CgroupDriver::Cgroupfs), "/kubepods/poda/crio-x");
+
+        assert_eq!(
+            container(CgroupDriver::Systemd),
+            "/kubepods.slice/kubepods-poda.slice/crio-x.scope"
+        );
+    }
+
     #[test]
     fn names_follow_the_driver() {
         let names = |driver| CgroupNames {
             root: "/kubepods".into(),
             driver,
+            is_cri_o: false,
         };
 
         let files = names(CgroupDriver::Cgroupfs);
@@ -139,6 +165,7 @@ mod tests {
         let none = CgroupNames {
             root: String::new(),
             driver: CgroupDriver::Systemd,
+            is_cri_o: false,
         };
 
         assert_eq!(none.for_runtime(QosClass::Guaranteed, "a"), "");

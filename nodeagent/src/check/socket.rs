@@ -198,7 +198,7 @@ impl CheckSession<'_> {
                     if waits_for == Some(IMPORT_FAILED) && self.context.runtime_name != "containerd" =>
                 {
                     break CheckPodState::Unchecked(format!(
-                        "{} cannot import the image of the pod",
+                        "only containerd can import the image of the test pod, and this node runs {}",
                         self.context.runtime_name
                     ));
                 }

@@ -88,6 +88,21 @@ impl ImageArchives {
         let _ = self.outcome.set(outcome);
     }
 
+    /// Replaces the import on a node that cannot import. Returns the paths of the files.
+    pub fn skip(&self) -> &[String] {
+        let paths = self.folder.iter().flat_map(|folder| {
+            let names = files(folder).unwrap_or_default().into_iter();
+            names.map(move |name| folder.join(name).display().to_string())
+        });
+
+        let outcome = self.outcome.get_or_init(|| ImportSummary {
+            ids: BTreeSet::new(),
+            failed: paths.collect(),
+        });
+
+        &outcome.failed
+    }
+
     async fn import_all(
         &self,
         folder: &Path,

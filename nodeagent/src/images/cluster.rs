@@ -16,6 +16,7 @@ use super::peers::{ImagePeers, PeerError, PodImage};
 use super::{EnsureImageRequest, ImageAvailability, absent, reference};
 use crate::events::EventType;
 use crate::model::spec;
+use crate::runtime::containerd;
 
 /// The time until a pod asks again whether its image was pushed.
 const LOOKUP_RETRY: SignedDuration = SignedDuration::from_secs(2);
@@ -94,6 +95,13 @@ impl EnsureImageRequest<'_> {
 
     /// Gets a pushed image from the nodes that keep it.
     pub(super) async fn pull_pushed(&self, peers: &ImagePeers, offer: &ImageOffer) -> Result<Image, String> {
+        if let Some(why) = self.images.needs_containerd("get such an image") {
+            return Err(format!(
+                "it was pushed to the cluster, but {why}; run the pod on a node with containerd, or use an image of a \
+                 registry"
+            ));
+        }
+
         let pulling = async {
             let (parts, _) = peers.download(&self.pod_image(), offer).await?;
             peers.install(&self.pushed_name(), &parts).await
@@ -109,6 +117,18 @@ impl EnsureImageRequest<'_> {
         &self,
         peers: &Arc<ImagePeers>,
     ) -> Result<(String, Option<PullCredential>), PullFailure> {
+        if let Some(why) = self.images.needs_containerd("share images") {
+            let message = format!(
+                "Image {:?} has to come from its registry: {why}. To pull less from there, give the runtime a mirror.",
+                self.wanted.image
+            );
+
+            self.record(EventType::Normal, "ImageNotShared", &message);
+            let pulled = self.pull_with_any().await;
+            return pulled
+                .map_err(|failure| failure.with_remark(&format!("other nodes cannot help, because {why}")));
+        }
+
         let wanted = self.pod_image();
 
         let Some(offer) = peers.resolve(&wanted).await else {
@@ -176,7 +196,9 @@ impl EnsureImageRequest<'_> {
 
     /// Lets other nodes get an image that this node has pulled before the cluster began to share.
     pub(super) fn announce(&self, image: &Image) {
-        if let (ImageOrigin::Shared, Some(peers)) = (&self.origin, &self.images.peers) {
+        if let (ImageOrigin::Shared, Some(peers)) = (&self.origin, &self.images.peers)
+            && self.images.runtime_name == containerd::NAME
+        {
             peers.announce_later(self.pod_image(), &self.full, image);
         }
     }

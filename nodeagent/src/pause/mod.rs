@@ -45,6 +45,12 @@ pub async fn ensure(runtime: &dyn ContainerRuntime, state: &StateDb) {
         }
         Ok(Ok(None)) => {}
         Err(_) => tracing::warn!("importing the pause image takes too long, the runtime will pull it"),
+        Ok(Err(error)) if error.code == tonic::Code::Unimplemented => {
+            tracing::info!(
+                why = error.message.as_str(),
+                "the runtime will pull its pause image"
+            )
+        }
         Ok(Err(error)) => {
             tracing::warn!(%error, "failed to import the pause image, the runtime will pull it")
         }

@@ -11,10 +11,17 @@ use tokio::process::Command;
 use super::RuntimeError;
 use crate::cgroups::CgroupDriver;
 
+/// The name with which containerd answers.
+pub const NAME: &str = "containerd";
 /// containerd's namespace for the containers of CRI.
 pub(super) const NAMESPACE: &str = "k8s.io";
 
-/// Returns the pause image that containerd 1 reports with its status.
+/// Says why a node whose runtime has this name cannot do `what`; `None` for containerd.
+pub fn needed_to(what: &str, runtime: &str) -> Option<String> {
+    (runtime != NAME).then(|| format!("only containerd can {what}, and this node runs {runtime}"))
+}
+
+/// Returns the pause image that containerd 1 and CRI-O report with their status.
 pub fn pause_image_of_status(info: &HashMap<String, String>) -> Option<String> {
     let config: json_tree::Value = serde_json::from_str(info.get("config")?).ok()?;
 

@@ -1,4 +1,4 @@
-//! The CRI client for containerd.
+//! The CRI client, for containerd and CRI-O.
 //!
 //! Every call has a timeout, and the channel reconnects at the next call. CRI's event stream is missing before
 //! containerd 1.7. [`ContainerRuntime::ended`] therefore subscribes to containerd's Events service on the same socket. If
@@ -21,7 +21,7 @@ use tonic::transport::Channel;
 use super::containerd::NAMESPACE;
 use super::exits::ExitQueue;
 use super::{
-    ContainerRuntime, ExecOutput, RuntimeError, RuntimeFuture, RuntimeInventory, containerd, snapshots,
+    ContainerRuntime, ExecOutput, RuntimeError, RuntimeFuture, RuntimeInventory, containerd, crio, snapshots,
 };
 use crate::cgroups::CgroupDriver;
 use crate::{AgentMetrics, grpc};
@@ -206,7 +206,7 @@ impl ContainerRuntime for CriClient {
     fn status(&self) -> RuntimeFuture<'_, api::StatusResponse> {
         let request = api::StatusRequest { verbose: true };
 
-        self.call_within(
+        let reported = self.call_within(
             STATUS_TIMEOUT,
             "/runtime.v1.RuntimeService/Status",
             request,
@@ -214,7 +214,19 @@ impl ContainerRuntime for CriClient {
                 Some(_) => Ok(answer),
                 None => Err(missing("status")),
             },
-        )
+        );
+
+        Box::pin(async move {
+            let mut status = reported.await?;
+
+            if crio::has_written(&status.info)
+                && let Some(folders) = crio::cni_folders(&self.socket).await
+            {
+                status.info.insert("cniconfig".to_owned(), folders);
+            }
+
+            Ok(status)
+        })
     }
 
     fn cgroup_driver(&self) -> RuntimeFuture<'_, CgroupDriver> {
@@ -627,7 +639,15 @@ impl ContainerRuntime for CriClient {
     }
 
     fn import(&self, archive: Vec<u8>) -> RuntimeFuture<'_, ()> {
-        Box::pin(containerd::import(&self.socket, archive))
+        Box::pin(async move {
+            let runtime = self.version().await?.runtime_name;
+
+            if let Some(why) = containerd::needed_to("import an image", &runtime) {
+                return Err(RuntimeError::from(tonic::Status::unimplemented(why)));
+            }
+
+            containerd::import(&self.socket, archive).await
+        })
     }
 
     fn ended(&self) -> std::pin::Pin<Box<dyn Future<Output = String> + Send + '_>> {

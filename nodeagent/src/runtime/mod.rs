@@ -7,6 +7,7 @@
 
 pub(crate) mod containerd;
 pub mod cri;
+pub(crate) mod crio;
 mod exits;
 pub mod fake;
 pub mod report;

@@ -10,7 +10,7 @@ use json_tree::Value;
 use proto::cri::StatusResponse;
 
 use super::cri::CriClient;
-use super::{ContainerRuntime as _, RuntimeError};
+use super::{ContainerRuntime as _, RuntimeError, crio};
 
 /// The CNI plugins that the built-in network of pods needs.
 pub const PLUGINS: [&str; 4] = ["bridge", "host-local", "loopback", "portmap"];
@@ -64,6 +64,8 @@ pub struct RuntimeReport {
     /// The folder from which it reads the CNI configuration.
     networks_dir: Option<String>,
     has_internal_loopback: bool,
+    /// Its settings have other names than those of containerd.
+    is_cri_o: bool,
     /// Whether a plugin of its networks gets the bandwidth of pods.
     pub(crate) limits_bandwidth: Option<bool>,
     /// Whether its networks are known to have only the plugins of the built-in one.
@@ -113,6 +115,7 @@ impl RuntimeReport {
 
         let config = detail("config");
         let cni = detail("cniconfig");
+        let is_cri_o = crio::has_written(&status.info);
 
         // containerd 1 lists its handlers in its configuration only.
         let handlers = match status.runtime_handlers.is_empty() {
@@ -155,7 +158,8 @@ impl RuntimeReport {
                 .map(str::to_owned)
                 .collect(),
             networks_dir: Some(str_at(&cni, "PluginConfDir").to_owned()).filter(|dir| !dir.is_empty()),
-            has_internal_loopback: config["cni"]["useInternalLoopback"] == true,
+            has_internal_loopback: is_cri_o || config["cni"]["useInternalLoopback"] == true,
+            is_cri_o,
             handlers,
         }
     }
@@ -194,6 +198,9 @@ impl RuntimeReport {
                 missing.join(", ")
             ),
             fix: match other {
+                Some(other) if self.is_cri_o => format!(
+                    "add \"{other}\" to plugin_dirs in the section crio.network of CRI-O's configuration and restart it"
+                ),
                 Some(other) => format!(
                     "copy them from {other}, or set bin_dir = \"{other}\" in containerd's configuration and restart it"
                 ),
@@ -207,10 +214,15 @@ impl RuntimeReport {
         let read = self.networks_dir.as_ref()?;
         let real = |path: &Path| path.canonicalize().unwrap_or_else(|_| path.to_owned());
 
+        let (setting, runtime) = match self.is_cri_o {
+            true => ("network_dir", "CRI-O"),
+            false => ("conf_dir", "containerd"),
+        };
+
         (real(Path::new(read)) != real(written)).then(|| RuntimeProblem {
             what: format!("the container runtime reads its CNI configuration from {read}"),
             fix: format!(
-                "set conf_dir = \"{}\" in containerd's configuration and restart it",
+                "set {setting} = \"{}\" in {runtime}'s configuration and restart it",
                 written.display()
             ),
         })
@@ -288,6 +300,28 @@ mod tests {
         assert_eq!(
             problem(json!({"cni": {"useInternalLoopback": true}}), json!(["/few"])),
             None
+        );
+    }
+
+    #[test]
+    fn the_advice_for_cri_o_names_its_settings() {
+        let cri_o = report(
+            &json!({"crio": {}}),
+            &json!({"PluginDirs": ["/opt/cni/bin/"], "PluginConfDir": "/other"}),
+        );
+
+        let plugins = cri_o
+            .missing_among(|folder, _| folder == "/usr/lib/cni")
+            .expect("a problem");
+
+        assert!(plugins.what.ends_with("lacks bridge, host-local, portmap"));
+        assert!(plugins.fix.starts_with("add \"/usr/lib/cni\" to plugin_dirs"));
+
+        let networks = cri_o.other_networks(Path::new("/no/net.d")).expect("a problem");
+        assert!(
+            networks
+                .fix
+                .starts_with("set network_dir = \"/no/net.d\" in CRI-O")
         );
     }
 

@@ -114,14 +114,8 @@ fn pod(
     pod["containers"] = containers.collect();
     let Some(disks) = disks else { return pod };
 
-    if let Some(sandbox) = sandbox.filter(|_| !spec::host_network(usage.pod)) {
-        let path = cgroups.container(usage.pod, &sandbox.id);
-        let directory = path.and_then(|path| cgroups.directory("pids", &path));
-
-        let traffic = directory
-            .map(|directory| network::of_cgroup(&directory))
-            .unwrap_or_default();
-
+    if sandbox.is_some() && !spec::host_network(usage.pod) {
+        let traffic = network::of_pod(cgroups, usage.pod, usage.observed);
         pod["network"] = network(&traffic, snapshot.at);
     }
 

@@ -196,18 +196,8 @@ pub fn write(source: &UsageSource<'_>, out: &mut Scrape) {
             };
 
             let labels = labels("", &path, "", &sandbox.id, Some(usage.pod));
-
-            let traffic = source
-                .cgroups
-                .directory("pids", &path)
-                .map(|directory| network::of_cgroup(&directory));
-
-            networks.extend(
-                traffic
-                    .into_iter()
-                    .flatten()
-                    .map(|traffic| (labels.clone(), traffic)),
-            );
+            let traffic = network::of_pod(source.cgroups, usage.pod, usage.observed);
+            networks.extend(traffic.into_iter().map(|traffic| (labels.clone(), traffic)));
         }
     }
 

@@ -2,6 +2,11 @@
 
 use std::path::Path;
 
+use k8s_openapi::api::core::v1::Pod;
+
+use crate::cgroups::Cgroups;
+use crate::model::observed::RuntimePod;
+
 /// The traffic of a network interface, in the columns of the table.
 #[derive(Debug, PartialEq, Eq)]
 pub struct InterfaceStats {
@@ -15,15 +20,29 @@ impl InterfaceStats {
     }
 }
 
-/// The traffic in the network of the first process of a cgroup.
-pub fn of_cgroup(directory: &Path) -> Vec<InterfaceStats> {
-    let processes = std::fs::read_to_string(directory.join("cgroup.procs")).unwrap_or_default();
+/// The traffic in the network of a pod. CRI-O usually runs no process for the sandbox, so that of a container may stand in.
+/// The pod's own cgroup does not help, because CRI-O's monitors may be in it, with the network of the node.
+pub fn of_pod(cgroups: &Cgroups, pod: &Pod, observed: &RuntimePod) -> Vec<InterfaceStats> {
+    let sandboxes = observed.sandboxes.iter().filter(|sandbox| sandbox.ready);
+    let containers = observed.running().map(|container| &container.id);
 
-    processes
-        .lines()
-        .next()
+    sandboxes
+        .map(|sandbox| &sandbox.id)
+        .chain(containers)
+        .filter_map(|id| cgroups.directory("pids", &cgroups.container(pod, id)?))
+        .find_map(|directory| first_process(&directory))
         .map(|process| of_table(&format!("/proc/{process}/net/dev")))
         .unwrap_or_default()
+}
+
+/// Under systemd, crun moves the processes of a container into a cgroup below its scope.
+fn first_process(directory: &Path) -> Option<String> {
+    ["cgroup.procs", "container/cgroup.procs"]
+        .into_iter()
+        .find_map(|file| {
+            let processes = std::fs::read_to_string(directory.join(file)).ok()?;
+            processes.lines().next().map(str::to_owned)
+        })
 }
 
 /// The traffic in the network of the node.
@@ -55,6 +74,17 @@ fn traffic(line: &str) -> Option<InterfaceStats> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_process_is_also_found_in_the_cgroup_that_crun_adds() {
+        let scope = tempfile::tempdir().expect("a directory");
+        std::fs::write(scope.path().join("cgroup.procs"), "").expect("written");
+        assert_eq!(first_process(scope.path()), None);
+
+        std::fs::create_dir(scope.path().join("container")).expect("created");
+        std::fs::write(scope.path().join("container/cgroup.procs"), "7\n8\n").expect("written");
+        assert_eq!(first_process(scope.path()).as_deref(), Some("7"));
+    }
 
     #[test]
     fn traffic_is_read_by_interface() {

@@ -225,7 +225,7 @@ impl RevisionObjects {
         for node in entries.into_iter().filter_map(|entry| self.decode(entry)) {
             if has_condition(&node, "Ready")
                 && !has_condition(&node, "DiskPressure")
-                && str_at(&node, "status.nodeInfo.containerRuntimeVersion").starts_with("containerd:")
+                && runs_containerd(&node)
                 && node["metadata"]["labels"][api_objects::simulated::LABEL].is_null()
             {
                 let list = if node["spec"]["unschedulable"] == true {
@@ -245,6 +245,13 @@ impl RevisionObjects {
         schedulable.into_iter().chain(cordoned).take(count).collect()
     }
 
+    /// Whether the cluster has nodes, and none of them runs containerd.
+    pub(crate) fn has_only_other_runtimes(&self) -> bool {
+        let entries = self.view.list("nodes", None, None);
+        let mut nodes = entries.filter_map(|entry| self.decode(entry)).peekable();
+        nodes.peek().is_some() && !nodes.any(|node| runs_containerd(&node))
+    }
+
     fn setting(&self, (name, default): (&str, &str)) -> String {
         let settings = self
             .object("configmaps", SYSTEM, SETTINGS_NAME)
@@ -252,6 +259,10 @@ impl RevisionObjects {
 
         settings["data"][name].as_str().unwrap_or(default).to_owned()
     }
+}
+
+fn runs_containerd(node: &Value) -> bool {
+    str_at(node, "status.nodeInfo.containerRuntimeVersion").starts_with("containerd:")
 }
 
 /// 128 bits of SHA-256, as a part of a name.

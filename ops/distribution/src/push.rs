@@ -110,6 +110,15 @@ impl<'a> AuthorizedPush<'a> {
             }
         }
 
+        if refusals.is_empty() && self.cluster.state().has_only_other_runtimes() {
+            return Err(EndpointError::new(
+                StatusCode::SERVICE_UNAVAILABLE,
+                "no node can take the image: only containerd can store it, and every node has another runtime; push the \
+                 image to a registry, or add a node with containerd"
+                    .to_owned(),
+            ));
+        }
+
         let why = match refusals.first() {
             None => "none is Ready, runs containerd and has room on its disk".to_owned(),
             Some(_) => refusals

@@ -101,9 +101,7 @@ pub(super) async fn check(sources: &CheckSources) -> Result<CheckOutput, CheckEr
             }
             [only] if nodes.len() >= REPLICAS && has_lasted(Some(*pushed), GRACE, sources.now()) => {
                 let what = format!("only the node {only} has the pushed image {name} {place}");
-
-                let fix =
-                    "the leader copies it to another Ready node that has room; its log says why that fails";
+                let fix = advice_for_one_copy(nodes.iter().map(|node| &node.status));
 
                 Some(HealthFinding::new(
                     FindingName::ImageHasOneCopy,
@@ -124,4 +122,36 @@ pub(super) async fn check(sources: &CheckSources) -> Result<CheckOutput, CheckEr
             .filter(|record| record.orphaned.is_none())
             .filter_map(finding),
     ))
+}
+
+/// `statuses` are those of all nodes. One that names no runtime may still have containerd.
+fn advice_for_one_copy<'a>(statuses: impl Iterator<Item = &'a Value>) -> &'static str {
+    let can_keep = |status: &&Value| {
+        let runtime = status["nodeInfo"]["containerRuntimeVersion"].as_str();
+        runtime.is_none_or(|runtime| runtime.is_empty() || runtime.starts_with("containerd:"))
+    };
+
+    if statuses.filter(can_keep).count() >= REPLICAS {
+        "the leader copies it to another Ready node that has room; its log says why that fails"
+    } else {
+        "only containerd can store pushed images, and no other node runs it; add such a node, or use a registry"
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use json_tree::json;
+
+    use super::*;
+
+    #[test]
+    fn no_copy_is_promised_to_a_node_with_another_runtime() {
+        let advice = |runtimes: [&str; 2]| {
+            let statuses = runtimes.map(|runtime| json!({"nodeInfo": {"containerRuntimeVersion": runtime}}));
+            advice_for_one_copy(statuses.iter())
+        };
+
+        assert!(advice(["containerd://2", "cri-o://1"]).starts_with("only containerd"));
+        assert!(advice(["containerd://2", ""]).starts_with("the leader copies"));
+    }
 }

@@ -101,7 +101,9 @@ fn finding_name(problem: NodeProblem) -> Option<FindingName> {
         NodeProblem::RuntimeReplaced | NodeProblem::BrokenPackage | NodeProblem::Downgraded => {
             FindingName::NodeRuntimeOutdated
         }
-        NodeProblem::DropIn => FindingName::NodeRuntimeSettingsRefused,
+        NodeProblem::DropIn | NodeProblem::RegistriesIgnored | NodeProblem::ArchivesIgnored => {
+            FindingName::NodeRuntimeSettingsRefused
+        }
         NodeProblem::Panicked => FindingName::NodePanicked,
         NodeProblem::Unknown => return None,
     })
