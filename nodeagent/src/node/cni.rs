@@ -66,6 +66,10 @@ impl CniNetwork<'_> {
 
         // A chained plugin may need a later version.
         tree::set_default(&mut list, "cniVersion", "0.4.0");
+
+        // CRI-O sends CHECK after each ADD, and containerd never does. Version 1.1 of the plugin bandwidth crashes in CHECK
+        // for a pod without limits, so that no such pod would start.
+        tree::set_default(&mut list, "disableCheck", true);
         overlay(&mut list, &json!({ "name": NETWORK, "plugins": plugins }));
         list
     }
@@ -263,6 +267,16 @@ mod tests {
         );
 
         assert_eq!(list["plugins"][4], istio);
+    }
+
+    #[test]
+    fn checks_are_disabled_unless_the_file_asks_for_them() {
+        let network = network(&[], Path::new("/s"));
+        let mut list = network.merged(None);
+        assert_eq!(list["disableCheck"], true);
+
+        list["disableCheck"] = false.into();
+        assert_eq!(network.merged(Some(&list)), list);
     }
 
     #[test]
