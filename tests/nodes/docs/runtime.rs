@@ -1,4 +1,5 @@
-//! Which containerd an installation uses, with the machine's programs or with those in the folder `CONTAINERD`.
+//! Which containerd an installation uses, with the machine's programs or with those in the folder `CONTAINERD`; and an
+//! installation on the CRI-O in the folder `PROJECTS`.
 
 use anyhow::Result;
 use tests::hosts::Hosts;
@@ -15,6 +16,26 @@ fn installations_start_their_own_containerd_or_keep_the_runtime_they_have() {
     }
 
     play().unwrap_or_else(|error| panic!("{error:#}"));
+}
+
+#[test]
+fn an_installation_runs_on_cri_o() -> Result<()> {
+    let Ok(projects) = std::env::var("PROJECTS") else {
+        skipped::report!("PROJECTS is not set");
+        return Ok(());
+    };
+
+    if let Some(reason) = LocalCluster::unfit().or_else(Hosts::unfit) {
+        skipped::report!("an installation on CRI-O ({reason})");
+        return Ok(());
+    }
+
+    tests::local::images()?;
+    let folder = tempfile::tempdir()?;
+    let hosts = Hosts::make(1)?;
+    let mut machine = Machine::start(&hosts, 0, "crio", &folder.path().join("crio"))?;
+    let script = format!("bash tests/nodes/docs/cri-o.sh '{projects}/cri-o'");
+    machine.play(&CommandBlock::new(0, script, "")?)
 }
 
 /// Plays the parts of `runtime.sh` side by side, each on its own machine.
