@@ -139,6 +139,11 @@ fn read_patch(response: &Tree, is_strict: bool, may_patch: bool) -> Result<Optio
     let bytes = STANDARD.decode(text).map_err(|error| undecodable(&error))?;
     let (operations, _) = decode::json(&bytes).map_err(|error| undecodable(&error))?;
 
+    // Go writes a list that was never filled as `null`, and reads that as an empty one.
+    if operations.is_null() {
+        return Ok(None);
+    }
+
     let Some(list) = operations.as_array() else {
         return Err(undecodable(&"it is not a list of operations"));
     };
@@ -248,6 +253,20 @@ mod tests {
                 ..AdmissionResponse::default()
             }),
         );
+    }
+
+    /// The webhook of Knative answers so if it has nothing to change, and every such write failed.
+    #[test]
+    fn the_patch_null_changes_nothing() {
+        let patch = STANDARD.encode("null");
+        let response = json!({"uid": "u", "allowed": true, "patch": patch, "patchType": "JSONPatch"});
+
+        let unchanged = AdmissionResponse {
+            allowed: true,
+            ..AdmissionResponse::default()
+        };
+
+        check(response, true, Ok(unchanged));
     }
 
     #[test]
