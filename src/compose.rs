@@ -179,6 +179,7 @@ pub enum AdminPermissions {
 pub struct ServerHandle {
     /// `None` without a worker node.
     shutdown: Option<host_shutdown::HostShutdown>,
+    advertising: kontiki_cluster::advertising::EndpointAdvertiser,
     api: ApiServer,
     store: Store,
     stop: CancellationToken,
@@ -282,8 +283,9 @@ impl ServerHandle {
             leading::spawn(&mut tasks, &api, &store, &leader, &stop);
         }
 
-        prepared
-            .advertising
+        let advertising = prepared.advertising;
+        advertising
+            .clone()
             .spawn(&mut tasks, &api, config.extras.name.clone(), &stop);
 
         spawn_routes(&mut tasks, &api, (&config, peers.is_some()), &cluster, &stop);
@@ -334,6 +336,7 @@ impl ServerHandle {
         let pod_ranges = cluster.cluster_cidr.texts();
 
         Ok(Self {
+            advertising,
             api,
             store,
             stop,
@@ -419,6 +422,10 @@ impl ServerHandle {
         if let Some(shutdown) = &self.shutdown {
             shutdown.end_pods_if_begun().await;
         }
+
+        self.advertising
+            .withdraw(&controller_runtime::Client::new(self.admin()))
+            .await;
 
         // Transferred first, so that the cluster does not wait for an election.
         self.store.hand_over().await;

@@ -2,7 +2,7 @@
 //!
 //! The leader hears from every member several times per second. A member that has been silent for 15 seconds, the
 //! lifetime of the lease that upstream's API servers renew, is left out until it responds again. A new leader waits for
-//! the same time before it leaves out any member.
+//! the same time before it leaves out any member. A server that stops in an orderly way is left out first, see [`withdrawal`].
 //!
 //! Every server also publishes its names, see [`servers`].
 //!
@@ -10,6 +10,7 @@
 
 mod authority;
 mod moved;
+mod withdrawal;
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -48,6 +49,8 @@ pub struct EndpointAdvertiser {
     /// The certificate of the authority, for a server that nodes can join.
     pub authority_pem: Option<String>,
     silent: Arc<Mutex<BTreeSet<MemberId>>>,
+    /// Cancelled when this server is about to stop.
+    stopping: CancellationToken,
 }
 
 impl EndpointAdvertiser {
@@ -62,6 +65,7 @@ impl EndpointAdvertiser {
             moved,
             authority_pem: None,
             silent: Arc::default(),
+            stopping: CancellationToken::new(),
         }
     }
 
@@ -70,11 +74,12 @@ impl EndpointAdvertiser {
         let advertising = self.clone();
 
         Arc::new(move || {
-            let silent = advertising.silent();
+            let mut away = withdrawal::withdrawn(&advertising.store);
+            away.extend(advertising.silent().iter());
             let members = advertising.store.members().into_iter();
 
-            let members = members
-                .filter(|member| member.is_voter && !member.is_witness && !silent.contains(&member.id));
+            let members =
+                members.filter(|member| member.is_voter && !member.is_witness && !away.contains(&member.id));
 
             let mut hosts: Vec<IpAddr> = members
                 .filter_map(|member| Some(member.address.parse::<SocketAddr>().ok()?.ip()))
@@ -118,9 +123,17 @@ impl EndpointAdvertiser {
         let store = self.store.clone();
         let names = self.names.clone();
         let own = self.own;
+        let stopping = self.stopping.clone();
 
         let publishing = retrying("server-names", move || {
-            servers::publish(client.clone(), store.clone(), names.clone(), own, host.clone())
+            servers::publish(
+                client.clone(),
+                store.clone(),
+                names.clone(),
+                own,
+                host.clone(),
+                stopping.clone(),
+            )
         });
 
         tasks.spawn_until(&stop, publishing);
@@ -133,13 +146,17 @@ impl EndpointAdvertiser {
         let mut leadership = self.store.leadership();
         let mut leads_since = None;
         let mut seen = None;
+        let mut checked = self.store.revision();
 
         loop {
             tokio::select! {
+                () = servers::changed(&self.store, checked) => {}
                 _ = membership.changed() => {}
                 _ = leadership.changed() => {}
                 () = tokio::time::sleep(self.until_next_check()) => {}
             }
+
+            checked = self.store.revision();
 
             let Some(_) = self.store.term() else {
                 leads_since = None;

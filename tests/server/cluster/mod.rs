@@ -68,6 +68,7 @@ async fn story() -> Result<()> {
     }
 
     load.end(&cluster).await?;
+    stopping_server_leaves_the_endpoints_first(&mut cluster).await?;
     strangers_stay_out(&cluster)?;
     lost_server_is_replaced(&mut cluster).await?;
     leader_is_removed(&mut cluster).await
@@ -125,6 +126,37 @@ async fn endpoints_name(cluster: &Cluster, asked: usize, hosts: &[usize]) -> Res
         Ok(json!(first.into_iter().collect::<Vec<_>>()) == json!(expected) && addresses == expected)
     })
     .await
+}
+
+/// Pods would otherwise connect to it until it has been silent for 15 seconds, and again after each change of the leader.
+async fn stopping_server_leaves_the_endpoints_first(cluster: &mut Cluster) -> Result<()> {
+    // Without a node, a server has no reason to wait.
+    let node = json!({"metadata": {"name": "worker"}});
+    cluster[0]
+        .must(Method::POST, "/api/v1/nodes", Some(&node))
+        .await?;
+
+    let leader = leader_of(cluster, &[0, 1, 2]).await?;
+    let kept = others(leader);
+    endpoints_name(cluster, leader, &[0, 1, 2]).await?;
+    cluster[leader].stop()?;
+
+    let endpoints = cluster[kept[0]].must(Method::GET, ENDPOINTS, None).await?;
+    let expected: Vec<Value> = kept
+        .iter()
+        .map(|host| json!({"ip": Hosts::address(*host)}))
+        .collect();
+    anyhow::ensure!(
+        endpoints["subsets"][0]["addresses"] == json!(expected),
+        "{endpoints}"
+    );
+
+    cluster[kept[0]]
+        .must(Method::DELETE, "/api/v1/nodes/worker", None)
+        .await?;
+    start(cluster, leader)?;
+    cluster[leader].ready().await?;
+    endpoints_name(cluster, leader, &[0, 1, 2]).await
 }
 
 /// A failed server disappears from the endpoints automatically, and leaves the cluster when it is replaced.

@@ -1,7 +1,7 @@
 //! The names of all servers, which no worker node can have. Servers differ in their `--tls-san`, so each writes its own
 //! entry into a ConfigMap. An entry stays while its server is down, and the leader removes it when the server is removed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -12,7 +12,8 @@ use controller_runtime::{
 };
 use json_tree::{Map, Value, json};
 use k8s::k8s_openapi::api::core::v1::{ConfigMap, Endpoints};
-use raft_store::{MemberId, Store};
+use raft_store::{Interest, Key, MemberId, Revision, Store};
+use tokio_util::sync::CancellationToken;
 
 /// The annotation of the ConfigMap from the time of three voters until there is only one. Two are then an unfinished repair.
 const HAD_THREE: &str = "kontiki.local/had-three-voters";
@@ -21,17 +22,21 @@ const HAD_THREE: &str = "kontiki.local/had-three-voters";
 const ADMITTED: &str = "witness.kontiki.local/";
 /// The field of an entry with the address and the port of the server's API.
 const API_ADDRESS: &str = "api";
+/// The field of an entry that is true from the orderly stop of its server until the next start.
+const STOPPED: &str = "stopped";
 const NAMESPACE: &str = "kube-system";
 /// Pause after a write has failed.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// Keeps the entry of this server for as long as it is polled. Commands show it as `host` if it has no node.
+/// Keeps the entry of this server for as long as it is polled. Commands show it as `host` if it has no node. After
+/// `stopping`, the entry says that the server has stopped.
 pub(crate) async fn publish(
     client: Client,
     store: Store,
     own: ServerNames,
     api_address: SocketAddr,
     host: Option<String>,
+    stopping: CancellationToken,
 ) {
     let Some(member) = store.own_member() else { return };
     let mut entry = json!(own);
@@ -41,7 +46,6 @@ pub(crate) async fn publish(
         entry["host"] = json!(host);
     }
 
-    let own = (member.id.to_string(), entry.to_string());
     let selector = format!("metadata.namespace={NAMESPACE},metadata.name={SERVERS}");
     let source = WatchSource::all(&ResourceType::of::<ConfigMap>()).fields(&selector);
     let mut watch = TypedWatcher::<ConfigMap>::new(client.clone(), source);
@@ -51,6 +55,14 @@ pub(crate) async fn publish(
     let mut has_failed = false;
 
     loop {
+        let is_stopping = stopping.is_cancelled();
+
+        if is_stopping {
+            entry[STOPPED] = json!(true);
+        }
+
+        let own = (member.id.to_string(), entry.to_string());
+
         // Only the leader is sure to know every member.
         let members = store.term().map(|_| {
             store
@@ -93,7 +105,38 @@ pub(crate) async fn publish(
             Ok(()) = membership.changed() => {}
             Ok(()) = leadership.changed() => {}
             () = tokio::time::sleep(RETRY), if has_failed => {}
+            () = stopping.cancelled(), if !is_stopping => {}
         }
+    }
+}
+
+/// The servers that have stopped in an orderly way, or are about to, and have not started again.
+pub(crate) fn stopped(store: &Store) -> BTreeSet<MemberId> {
+    let (config_map, _) = apiserver::stored::own_config_map(&store.view(), SERVERS).unwrap_or_default();
+
+    let if_stopped = |(id, text): (&str, &str)| {
+        let entry = json_tree::parse(text.as_bytes()).ok()?;
+        let id = id.parse().ok()?;
+        (entry[STOPPED] == true).then_some(MemberId(id))
+    };
+
+    entries_at(&config_map, "data")
+        .into_iter()
+        .filter_map(if_stopped)
+        .collect()
+}
+
+/// Waits for a change of the entries after a revision. It also returns if the store no longer has that revision.
+pub(crate) async fn changed(store: &Store, after: Revision) {
+    let interest = Interest::Object(Key::new("configmaps", NAMESPACE, SERVERS));
+
+    let has_changed = match store.watch(interest, after) {
+        Ok(mut watcher) => watcher.next().await.is_ok(),
+        Err(_) => false,
+    };
+
+    if !has_changed {
+        tokio::time::sleep(RETRY).await;
     }
 }
 
@@ -160,14 +203,13 @@ pub(super) async fn names(client: &Client) -> Result<Vec<String>, kube::Error> {
         .flatten()
         .flat_map(|(_, text)| ServerNames::parse(&text).names);
 
-    let addresses = endpoints
-        .subsets
-        .into_iter()
-        .flatten()
-        .flat_map(|subset| subset.addresses)
-        .flatten();
+    Ok(names.chain(addresses_in(endpoints)).collect())
+}
 
-    Ok(names.chain(addresses.map(|address| address.ip)).collect())
+pub(crate) fn addresses_in(endpoints: Endpoints) -> Vec<String> {
+    let subsets = endpoints.subsets.into_iter().flatten();
+    let addresses = subsets.flat_map(|subset| subset.addresses).flatten();
+    addresses.map(|address| address.ip).collect()
 }
 
 fn or_empty<T: Default>(found: Result<T, kube::Error>) -> Result<T, kube::Error> {
