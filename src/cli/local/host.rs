@@ -60,6 +60,8 @@ pub(in crate::cli) struct HostProcessArgs {
     ingress_access_log: bool,
     #[arg(long, env = "KONTIKI_KMS_ENDPOINT")]
     kms_endpoint: Option<KmsEndpoint>,
+    #[arg(long, env = "KONTIKI_TRACING_ENDPOINT")]
+    tracing_endpoint: Option<apiserver::TraceCollector>,
     #[arg(long, env = "KONTIKI_NO_CONTROLLERS")]
     no_controllers: bool,
     /// Another address that the host has, for tests of a server whose address changes.
@@ -188,6 +190,7 @@ impl HostProcessArgs {
             accept_unreadable_secrets: false,
             extras: compose::ServerExtras {
                 holder: self.kms_endpoint.clone(),
+                collector: self.tracing_endpoint.clone(),
                 is_without_controllers: self.no_controllers,
                 controllers: controllers::ControllerSettings {
                     terminal_pods_max: self.terminated_pod_gc_threshold,
