@@ -40,10 +40,11 @@ pub(super) fn shared(nodes: &[UntypedObject]) -> Option<HealthFinding> {
 }
 
 /// A new host may get the address of one that is gone, and nodes behind NAT are in networks of their own. A Node object that
-/// no agent has written stands for no host.
+/// no agent has written stands for no host, and kwok gives all its nodes the address of its controller.
 fn is_addressed_directly(node: &UntypedObject) -> bool {
     is_ready(node)
         && !is_simulated(node)
+        && !text(&node.status["nodeInfo"]["containerRuntimeVersion"]).starts_with("kwok-")
         && !text(&node.status["nodeInfo"]["kubeletVersion"]).is_empty()
         && !node
             .metadata
@@ -57,7 +58,7 @@ mod tests {
 
     use super::*;
 
-    /// Each node is `NAME ADDRESS`, and may be `unready` or have a `tunnel`.
+    /// Each node is `NAME ADDRESS`, and may be `unready`, be of `kwok`, or have a `tunnel`.
     fn what(nodes: &str) -> Option<String> {
         let node = |text: &str| -> UntypedObject {
             let words: Vec<&str> = text.split(' ').collect();
@@ -70,10 +71,16 @@ mod tests {
                 .contains(&"tunnel")
                 .then_some((apiserver::tunnel::ANNOTATION, "true"));
 
+            let runtime = if words.contains(&"kwok") {
+                "kwok-0.8.0"
+            } else {
+                "containerd://2"
+            };
+
             let status = json!({
                 "addresses": [{"type": "ExternalIP", "address": "203.0.113.1"}, {"type": "InternalIP", "address": words[1]}],
                 "conditions": [{"type": "Ready", "status": ready}],
-                "nodeInfo": {"kubeletVersion": "v1"},
+                "nodeInfo": {"kubeletVersion": "v1", "containerRuntimeVersion": runtime},
             });
 
             let metadata = json!({"name": words[0], "annotations": Value::from_iter(tunnel)});
@@ -93,5 +100,6 @@ mod tests {
 
         assert_eq!(what("a 10.0.2.15, b 10.0.2.15 unready"), None);
         assert_eq!(what("a 10.0.2.15, b 10.0.2.15 tunnel"), None);
+        assert_eq!(what("a 10.244.0.2 kwok, b 10.244.0.2 kwok"), None);
     }
 }
