@@ -14,6 +14,7 @@ mod run;
 mod state;
 
 pub use gate::PolicyGate;
+pub(crate) use ingress::local_ingress_packets;
 pub use ingress::{connect_as_ingress, udp_socket_of_ingress};
 pub use input::{NetworkPolicy, POLICIES, Pod};
 pub use rules::{TABLE, base};

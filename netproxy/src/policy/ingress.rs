@@ -69,11 +69,17 @@ pub(super) fn is_selected(peer: &NetworkPolicyPeer, namespace: &Labels) -> bool 
 
 /// Matches the proxy's packets among those from other nodes, after this node has forwarded them.
 pub(super) fn packets(family: IpFamily) -> String {
-    let field = if family == IpFamily::V4 {
-        "ip ttl"
-    } else {
-        "ip6 hoplimit"
-    };
+    format!("{} {}", hop_limit_field(family), HOP_LIMIT - 1)
+}
 
-    format!("{field} {}", HOP_LIMIT - 1)
+/// Matches the packets of this node's own proxy.
+pub(crate) fn local_ingress_packets(family: IpFamily) -> String {
+    format!("meta iif 0 {} {HOP_LIMIT}", hop_limit_field(family))
+}
+
+fn hop_limit_field(family: IpFamily) -> &'static str {
+    match family {
+        IpFamily::V4 => "ip ttl",
+        IpFamily::V6 => "ip6 hoplimit",
+    }
 }

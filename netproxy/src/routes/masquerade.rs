@@ -1,5 +1,9 @@
 //! The nftables table that gives packets from pods to addresses outside the cluster the address of the node, tells the
 //! pods at both ends of a connection how large packets may be, and marks the answers to servers in other networks. This module only computes scripts.
+//!
+//! The table also fixes the source of the ingress proxy's connections to the pods of its node, because only the first translation
+//! of a connection counts. Istio gives every connection from a program of the node the address of its probes, which it exempts
+//! from mutual TLS and authorization. Requests from outside the cluster must not get that address.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -8,6 +12,7 @@ use std::net::IpAddr;
 use super::{overlay, replies, wireguard};
 use crate::compile::nftables::syntax;
 use crate::model::{IpFamily, IpRange};
+use crate::policy::local_ingress_packets;
 
 /// The name of the table.
 pub(crate) const TABLE: &str = "kontiki-masquerade";
@@ -25,6 +30,7 @@ pub(super) fn table(pods: &[IpRange], nodes: &BTreeSet<IpAddr>) -> String {
         let syntax = syntax(family);
         let ip = syntax.ip;
         let kind = syntax.address;
+        let of_ingress_proxy = local_ingress_packets(family);
 
         let multicast = if family == IpFamily::V4 {
             "224.0.0.0/4"
@@ -45,6 +51,11 @@ table {ip} {TABLE} {{
     {ip} daddr {{ {range}, {multicast} }} return
     {ip} daddr @nodes return
     masquerade fully-random
+  }}
+  chain ingress-proxy {{
+    comment \"A service mesh must not take the ingress proxy for a probe\"
+    type nat hook postrouting priority srcnat - 1;
+    oifname \"cni0\" meta l4proto tcp {of_ingress_proxy} snat to {ip} saddr
   }}
   chain prerouting {{
     type filter hook prerouting priority mangle;

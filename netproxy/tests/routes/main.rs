@@ -7,7 +7,7 @@ mod net;
 mod throughput;
 
 use std::io::ErrorKind;
-use std::net::{IpAddr, UdpSocket};
+use std::net::{IpAddr, Shutdown, UdpSocket};
 use std::process::Command;
 
 use controller_runtime::WatcherEvent;
@@ -51,6 +51,7 @@ fn routes_follow_the_nodes() {
     other_hosts_see_the_address_of_the_node(&net);
     nodes_reach_pods(&net);
     the_ingress_proxy_is_recognized(&net);
+    a_mesh_does_not_take_the_ingress_proxy_for_a_probe(&net);
     only_hosts_send_to_the_vxlan_device(&net);
     let [one, two, far] = &mut routes;
 
@@ -659,6 +660,36 @@ fn the_ingress_proxy_is_recognized(net: &Net) {
 
         net.run(pod, "nft", "delete table inet test");
     }
+}
+
+/// Istio gives the connections of a node's programs to its pods an address that is exempt from the policies of the mesh. Requests
+/// through the ingress proxy got it too.
+fn a_mesh_does_not_take_the_ingress_proxy_for_a_probe(net: &Net) {
+    let rules =
+        "add table inet mesh; add chain inet mesh probes { type nat hook postrouting priority srcnat; };
+        add rule inet mesh probes meta l4proto tcp snat ip to 169.254.7.127;
+        add rule inet mesh probes meta l4proto tcp snat ip6 to fd16::1";
+
+    net.run("one", "nft", rules);
+
+    for (is_v4, of_probes) in [(true, "169.254.7.127"), (false, "fd16::1")] {
+        let pod = net.address("pod-one", is_v4);
+        let probe = net.ask("one", pod).expect("an answer to a probe");
+        assert_eq!(probe.source.to_string(), of_probes);
+
+        net.inside("one", || {
+            let connecting = netproxy::policy::connect_as_ingress((pod, net::PORT).into());
+            let stream = local_runtime().block_on(async { connecting.await?.into_std() });
+            let stream = stream.expect("a connection");
+            stream.set_nonblocking(false).expect("a socket");
+            stream.shutdown(Shutdown::Write).expect("a connected socket");
+
+            let seen = std::io::read_to_string(&stream).expect("an answer");
+            assert_eq!(seen, stream.local_addr().expect("an address").ip().to_string());
+        });
+    }
+
+    net.run("one", "nft", "delete table inet mesh");
 }
 
 fn devices(net: &Net, host: &str) -> String {
