@@ -61,8 +61,9 @@ fn judge(nodes: &[UntypedObject], now: Timestamp) -> CheckOutput {
                 .unready_nodes
                 .push(UnhealthyObject::new(&node.metadata, reason));
 
-            let is_starting =
-                condition(&node.status, "Ready")["reason"] == "KubeletNotReady" && !is_older(GRACE);
+            // An autoscaler may create the Node before anything reports for it.
+            let ready = condition(&node.status, "Ready");
+            let is_starting = (ready.is_null() || ready["reason"] == "KubeletNotReady") && !is_older(GRACE);
 
             let state = format!("is not Ready: {}", quoted(reason));
 
@@ -299,6 +300,8 @@ mod tests {
         let starting = json!([{"type": "Ready", "status": "False", "reason": "KubeletNotReady"}]);
         assert_eq!(names(node(5, starting.clone(), None)), "");
         assert_eq!(names(node(50, starting, None)), "NodeNotReady NodeNotReporting");
+        assert_eq!(names(node(5, json!([]), None)), "");
+        assert_eq!(names(node(35, json!([]), None)), "NodeNotReady");
         let short = json!([{"type": "Ready", "status": "True"}, {"type": "PIDPressure", "status": "True"}]);
         assert_eq!(names(node(5, short, None)), "NodePressure");
     }
