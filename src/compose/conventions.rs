@@ -17,8 +17,12 @@ use netproxy::views::{self, CacheGroup, SERVICES, UntypedObject};
 use serde::de::DeserializeOwned;
 
 const CONTROL_PLANE: &str = "node-role.kubernetes.io/control-plane";
+const PROXY_NAME: &str = "service.kubernetes.io/service-proxy-name";
+const DNS_PROXY: &str = "kontiki-dns";
 /// The setting of the cluster that adds the classes of k3s.
 const K3S_CLASSES: &str = "k3s-classes";
+
+const ENDPOINTS: ResourceType = ResourceType::namespaced("", "v1", "endpoints", "Endpoints");
 
 const STORAGE_CLASSES: ResourceType =
     ResourceType::cluster("storage.k8s.io", "v1", "storageclasses", "StorageClass");
@@ -112,25 +116,49 @@ pub(super) async fn label_node(client: Client, name: String) {
     }
 }
 
-/// The Service gives the address of the cluster DNS a name, and reserves it. It has no endpoints, because each node answers
-/// at this address. Without the label for another proxy, kube-proxy or Cilium would refuse the queries.
+/// The Service gives the address of the cluster DNS a name, and reserves it. Each node answers at this address itself,
+/// so the label for another proxy keeps kube-proxy or Cilium away from the queries.
 async fn create_dns_service(client: &Client, address: IpAddr) {
     let labels = json!({
         "k8s-app": "kube-dns", "app.kubernetes.io/managed-by": "kontiki",
-        "service.kubernetes.io/service-proxy-name": "kontiki-dns",
+        PROXY_NAME: DNS_PROXY,
     });
-
-    let ports = json!([
-        {"name": "dns", "port": 53, "protocol": "UDP"}, {"name": "dns-tcp", "port": 53, "protocol": "TCP"},
-    ]);
 
     let service = json!({
         "apiVersion": "v1", "kind": "Service",
         "metadata": {"namespace": "kube-system", "name": "kube-dns", "labels": labels},
-        "spec": {"clusterIP": address.to_string(), "ports": ports},
+        "spec": {"clusterIP": address.to_string(), "ports": dns_ports()},
     });
 
-    create(client, &SERVICES, &service).await;
+    let service = create(client, &SERVICES, &service).await.unwrap_or(service);
+
+    if let Some(endpoints) = dns_endpoints(&service) {
+        create(client, &ENDPOINTS, &endpoints).await;
+    }
+}
+
+/// Makes the address of the Service its only endpoint, unless another DNS server is behind it. The proxy of a mesh selects the
+/// endpoint itself, and refuses queries over TCP if there is none. These are Endpoints, because `linkerd check` reads that
+/// resource, and because they and their mirrored EndpointSlice give way to the pods if the Service gets a selector.
+fn dns_endpoints(service: &Value) -> Option<Value> {
+    let spec = &service["spec"];
+    let labels = &service["metadata"]["labels"];
+
+    if labels[PROXY_NAME] != DNS_PROXY || !spec["selector"].is_null() {
+        return None;
+    }
+
+    let address: IpAddr = spec["clusterIP"].as_str()?.parse().ok()?;
+
+    Some(json!({
+        "apiVersion": "v1", "kind": "Endpoints",
+        "metadata": {"namespace": "kube-system", "name": "kube-dns", "labels": labels},
+        "subsets": [{"addresses": [{"ip": address.to_string()}], "ports": dns_ports()}],
+    }))
+}
+
+fn dns_ports() -> Value {
+    json!([{"name": "dns", "port": 53, "protocol": "UDP"}, {"name": "dns-tcp", "port": 53, "protocol": "TCP"}])
 }
 
 fn renamed(mut class: Value, name: &str) -> Value {
@@ -318,4 +346,33 @@ async fn create(client: &Client, resource: &ResourceType, object: &Value) -> Opt
 async fn wait(pause: &mut Duration) {
     tokio::time::sleep(*pause).await;
     *pause = (*pause * 2).min(RETRY_MAX);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_built_in_dns_is_its_own_endpoint() {
+        let service =
+            |proxy: &str, spec: Value| json!({"metadata": {"labels": {PROXY_NAME: proxy}}, "spec": spec});
+
+        let built_in = service(DNS_PROXY, json!({"clusterIP": "10.96.0.10"}));
+        let endpoints = dns_endpoints(&built_in).expect("endpoints");
+        assert_eq!(
+            endpoints["subsets"][0]["addresses"],
+            json!([{"ip": "10.96.0.10"}])
+        );
+
+        for other in [
+            service("other", json!({"clusterIP": "10.96.0.10"})),
+            service(DNS_PROXY, json!({"clusterIP": "None"})),
+            service(
+                DNS_PROXY,
+                json!({"clusterIP": "10.96.0.10", "selector": {"k8s-app": "kube-dns"}}),
+            ),
+        ] {
+            assert_eq!(dns_endpoints(&other), None, "{other}");
+        }
+    }
 }
