@@ -76,7 +76,7 @@ pub(super) enum LocalVerb {
     },
     /// The process that runs one host of a cluster; started by `create`.
     #[command(hide = true)]
-    Host(host::HostProcessArgs),
+    Host(Box<host::HostProcessArgs>),
     /// The process that owns the ports of a cluster on this machine; started by `create`.
     #[command(hide = true)]
     Balancer(kontiki_local::BalancerArgs),
