@@ -109,6 +109,14 @@ world_the_disk_of_backups_is_attached() {
     cp -a "$HOME/../../detached" /var/backups/kontiki
 }
 
+check_that_log_shippers_find_their_files() {
+    kubectl run talker --image busybox:1.36 --restart Never --overrides '{"spec": {"nodeName": "server"}}' -- echo hello
+    kubectl wait pod/talker --for 'jsonpath={.status.phase}=Succeeded' --timeout=120s
+    grep 'stdout F hello' /var/log/pods/default_talker_*/talker/0.log
+    grep 'stdout F hello' /var/log/containers/talker_default_talker-*.log
+    kubectl delete pod talker
+}
+
 check_that_there_are_no_warnings() {
     warnings=$(kubectl -n shop get events --field-selector type=Warning,reason!=Unhealthy --no-headers --ignore-not-found)
     echo "$warnings"
