@@ -20,6 +20,7 @@ use crate::context::AgentContext;
 use crate::model::spec;
 use crate::runtime::RuntimeError;
 use crate::usage::disk::{DiskUsage, FsStats};
+use crate::usage::sandboxed;
 use crate::volumes;
 
 /// Time after which the metrics go without the volumes, because a file server does not answer.
@@ -58,7 +59,10 @@ pub async fn summary(State(agent): State<RunningAgent>, query: AgentQuery) -> Re
     let with_pods = query.get("only_node") != Some("true");
 
     if with_pods {
-        context.options.metrics.measure_pods().await;
+        tokio::join!(
+            context.options.metrics.measure_pods(),
+            sandboxed::refresh(&context)
+        );
     }
 
     let images = match query.get("only_cpu_and_memory") {

@@ -73,7 +73,7 @@ impl<'a> UsageSource<'a> {
         let pods = self.running().map(|(pod, observed)| PodUsage {
             containers: observed
                 .running()
-                .map(|container| (container, self.cgroup(self.cgroups.container(pod, &container.id))))
+                .map(|container| (container, self.container(pod, &container.id)))
                 .collect(),
             total: self.cgroup(self.cgroups.pod(pod)),
             pod,
@@ -104,12 +104,38 @@ impl<'a> UsageSource<'a> {
         }
 
         let read = |path: String| {
-            let time = CgroupFiles(&|controller| self.cgroups.directory(controller, &path)).cpu_time();
+            let time = self.cpu_time(&path);
             let time = time.or_else(|| machine::cpu().filter(|_| path == MACHINE).map(|cpu| cpu.total))?;
             Some((path, time))
         };
 
         paths.into_iter().filter_map(read).collect()
+    }
+
+    /// The ids of the running containers whose cgroup is missing or has never had a process.
+    pub fn uncounted(&self) -> Vec<String> {
+        let containers = self
+            .running()
+            .flat_map(|(pod, observed)| observed.running().map(move |container| (pod, &container.id)));
+
+        let is_uncounted = |(pod, id): &(&Pod, &String)| {
+            let path = self.cgroups.container(pod, id);
+            path.is_some_and(|path| self.cpu_time(&path).is_none_or(|time| time == 0))
+        };
+
+        containers
+            .filter(is_uncounted)
+            .map(|(_, id)| id.clone())
+            .collect()
+    }
+
+    fn cpu_time(&self, path: &str) -> Option<u64> {
+        CgroupFiles(&|controller| self.cgroups.directory(controller, path)).cpu_time()
+    }
+
+    fn container(&self, pod: &Pod, id: &str) -> CgroupUsage {
+        let of_cgroup = self.cgroup(self.cgroups.container(pod, id));
+        self.rates.sandboxed.complete(id, of_cgroup)
     }
 
     /// The pods with a running sandbox.

@@ -2,7 +2,7 @@
 //!
 //! [`cgroup`] reads the files of one cgroup and [`measure`] those of the whole node. The other files print the result:
 //! [`cadvisor`] and [`resource`] as pages for Prometheus. The cost of a page grows with the number of containers and not with
-//! the processes of the machine.
+//! the processes of the machine. [`sandboxed`] asks the runtime about the containers that no cgroup counts.
 //!
 //! Upstream: `pkg/kubelet/stats`.
 
@@ -15,6 +15,7 @@ pub mod mounted;
 pub mod network;
 pub mod rates;
 pub mod resource;
+pub mod sandboxed;
 
 #[expect(clippy::cast_precision_loss, reason = "a metric has the precision of a float")]
 fn whole(value: u64) -> f64 {

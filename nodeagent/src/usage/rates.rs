@@ -1,16 +1,24 @@
 //! The recent CPU usage of cgroups. The kernel only counts CPU time, so a usage needs two readings.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-/// The last reading of each cgroup, by path. There are as many entries as cgroups at the last reading.
+use super::sandboxed::SandboxedUsage;
+
+/// The readings that are kept between two requests.
 #[derive(Debug, Default)]
-pub struct CpuRates(Mutex<BTreeMap<String, CpuReading>>);
+pub struct CpuRates {
+    /// The last reading of each cgroup, by path. There are as many entries as cgroups at the last reading.
+    cgroups: Mutex<BTreeMap<String, CpuReading>>,
+    /// Those of the containers that no cgroup counts.
+    pub sandboxed: Arc<SandboxedUsage>,
+}
 
 /// The time between two readings for a client that waits for them.
-const WINDOW_MIN: Duration = Duration::from_secs(1);
+pub(super) const WINDOW_MIN: Duration = Duration::from_secs(1);
 /// How long the pods are measured after the last request. Autoscalers ask every 15 seconds.
 const DEMAND_LASTS: Duration = Duration::from_mins(10);
 
@@ -48,7 +56,7 @@ struct CpuReading {
 impl CpuRates {
     /// Replaces the readings. `times` has the path and the CPU time of every cgroup.
     pub fn update(&self, times: impl IntoIterator<Item = (String, u64)>, now: Instant) {
-        let mut known = self.0.lock();
+        let mut known = self.cgroups.lock();
 
         let next = times.into_iter().map(|(path, total)| {
             let before = known.get(&path);
@@ -66,7 +74,7 @@ impl CpuRates {
 
     /// The usage of a cgroup in nanoseconds per second; `None` before its second reading.
     pub fn of(&self, path: &str) -> Option<u64> {
-        self.0.lock().get(path).and_then(|reading| reading.rate)
+        self.cgroups.lock().get(path).and_then(|reading| reading.rate)
     }
 }
 
