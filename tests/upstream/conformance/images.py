@@ -226,8 +226,10 @@ def images(agnhost_program: str, rootfs: str) -> list[Image]:
     serves = {"Entrypoint": ["/agnhost"], "Cmd": ["test-webserver"]}
     waits = {"Entrypoint": ["/agnhost"], "Cmd": ["pause"]}
     pauses = {"Entrypoint": ["/pause"], "User": "65535:65535"}
+    registry = private_registry(pause, pauses).packed()
     return [
-        (f"{E2E}agnhost:2.63.0", [base, agnhost, private_registry(pause, pauses).packed()], waits),
+        (f"{E2E}agnhost:2.63.0", [base, agnhost, registry], waits),
+        (f"{E2E}agnhost:2.66.1", [base, agnhost, registry], waits),
         (f"{E2E}agnhost:2.55", [base, agnhost], waits),
         (f"{E2E}nautilus:1.8", [base, agnhost, picture_layer("nautilus").packed()], serves),
         (f"{E2E}kitten:1.8", [base, agnhost, picture_layer("kitten").packed()], serves),

@@ -98,14 +98,7 @@ fn look_at(node: &ConformanceCluster, host: &str, left: &mut Vec<String>) -> Res
         left.extend(lines.into_iter().map(|line| format!("{host}: {what} {line}")));
     };
 
-    let socket = node.folder().join(host).join("containerd.sock");
-    let containers = ["-n", "k8s.io", "containers", "ls", "-q"];
-
-    add(
-        "container",
-        lines(Command::new("ctr").arg("-a").arg(socket).args(containers))?,
-    );
-
+    add("container", containers(node, host)?);
     let network = format!("--net={}", node.network_of(host).display());
 
     // The interface of the host itself is called eth0.
@@ -129,6 +122,17 @@ fn look_at(node: &ConformanceCluster, host: &str, left: &mut Vec<String>) -> Res
     );
 
     Ok(())
+}
+
+fn containers(node: &ConformanceCluster, host: &str) -> Result<Vec<String>> {
+    if let Some(storage) = node.cri_o_storage(host) {
+        let found = folders(&storage.join("overlay-containers"));
+        return Ok(found.iter().map(|folder| folder.display().to_string()).collect());
+    }
+
+    let socket = node.folder().join(host).join("containerd.sock");
+    let words = ["-n", "k8s.io", "containers", "ls", "-q"];
+    lines(Command::new("ctr").arg("-a").arg(socket).args(words))
 }
 
 fn lines(command: &mut Command) -> Result<Vec<String>> {

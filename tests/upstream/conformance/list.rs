@@ -58,6 +58,20 @@ pub fn read(table: &str) -> Result<Vec<ListedTest>> {
         .collect()
 }
 
+/// Returns the rows of all tables that upstream demands of a node, each test once.
+pub fn of_nodes() -> Result<Vec<ListedTest>> {
+    let mut rows = Vec::new();
+
+    for table in TABLES {
+        rows.extend(read(table)?);
+    }
+
+    rows.retain(|row| row.name.contains("[NodeConformance]"));
+    rows.sort_by(|one, other| one.name.cmp(&other.name));
+    rows.dedup_by(|one, other| one.name == other.name);
+    Ok(rows)
+}
+
 fn parse(line: &str) -> Result<ListedTest> {
     let mut columns = line.splitn(3, '\t');
 

@@ -31,6 +31,10 @@ use suite::Suite;
 
 /// Number of tests whose durations are printed.
 const SLOWEST: usize = 15;
+/// The tests with the label NodeConformance whose containers are privileged.
+const PRIVILEGED: [&str; 2] = ["HostPath should support r/w", "HostPath should support subPath"];
+/// The bit of CAP_SYS_RESOURCE, which the root of a container or a sandbox often lacks.
+const SYS_RESOURCE: u64 = 1 << 24;
 
 /// Run upstream's conformance tests and compare the results with tests.tsv.
 #[derive(Parser)]
@@ -48,6 +52,14 @@ struct Options {
     /// Run the tests of preview.tsv instead, on a cluster with the setting `preview`. They need containerd 2 in PATH.
     #[arg(long, conflicts_with_all = ["network", "beyond", "rest"])]
     preview: bool,
+    /// Run the tests of all tables that have the label NodeConformance instead, on nodes with CRI-O. The folder contains crio,
+    /// pinns, conmon and runc.
+    #[arg(
+        long,
+        value_name = "FOLDER",
+        conflicts_with_all = ["network", "beyond", "rest", "preview", "needs", "kubeconfig", "update"]
+    )]
+    cri_o: Option<PathBuf>,
     /// Number of servers; 3 by default, and 1 with --network.
     #[arg(long)]
     servers: Option<u8>,
@@ -102,6 +114,11 @@ fn main() -> Result<ExitCode> {
     if options.needs.is_none()
         && let Some(reason) = LocalCluster::unfit()
     {
+        if options.cri_o.is_some() {
+            println!("skipped: the tests with CRI-O need a node: {reason}");
+            return Ok(ExitCode::SUCCESS);
+        }
+
         println!("only tests that need no node: {reason}");
         options.needs = Some("api".to_owned());
     }
@@ -114,7 +131,11 @@ fn main() -> Result<ExitCode> {
         (None, false) => "tests",
     };
 
-    let rows = list::read(table)?;
+    let rows = match options.cri_o {
+        Some(_) => tests_for_cri_o()?,
+        None => list::read(table)?,
+    };
+
     let chosen: Vec<&ListedTest> = rows.iter().filter(|row| is_chosen(&options, row)).collect();
 
     let output = match &options.output {
@@ -140,7 +161,9 @@ fn main() -> Result<ExitCode> {
         passed(&outcomes)
     );
 
-    if table == "tests" && wrong == 0 && passed(&outcomes) == rows.len() && options.kubeconfig.is_none() {
+    let is_complete = table == "tests" && options.cri_o.is_none() && passed(&outcomes) == rows.len();
+
+    if is_complete && wrong == 0 && options.kubeconfig.is_none() {
         let folder = submission::write(&output, &run_name(options.runs), options.hosts())?;
         println!("the files of a submission are in {}", folder.display());
     }
@@ -160,6 +183,21 @@ impl Options {
             self.agents,
         )
     }
+}
+
+/// CRI-O gives a privileged container every capability of the kernel, and cannot create it if root lacks one.
+fn tests_for_cri_o() -> Result<Vec<ListedTest>> {
+    let mut rows = list::of_nodes()?;
+    let status = std::fs::read_to_string("/proc/self/status")?;
+    let line = status.lines().find_map(|line| line.strip_prefix("CapBnd:"));
+    let capabilities = u64::from_str_radix(line.context("the capabilities of this process")?.trim(), 16)?;
+
+    if capabilities & SYS_RESOURCE == 0 {
+        println!("skipped: {PRIVILEGED:?}, because root lacks CAP_SYS_RESOURCE");
+        rows.retain(|row| !PRIVILEGED.iter().any(|name| row.name.contains(name)));
+    }
+
+    Ok(rows)
 }
 
 fn run_name(number: usize) -> String {
@@ -211,6 +249,7 @@ fn run(
             options.hosts(),
             options.network.as_deref(),
             options.rest,
+            options.cri_o.as_deref(),
         )?;
 
         if options.beyond {

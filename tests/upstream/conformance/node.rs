@@ -31,12 +31,13 @@ pub struct ConformanceCluster {
 
 impl ConformanceCluster {
     /// Creates the images if the folder does not have them, and the cluster. A test of rest.tsv needs a cluster that
-    /// `keeps_few_pods` after they have ended.
+    /// `keeps_few_pods` after they have ended. With the programs in `cri_o`, the nodes run CRI-O and pull every image.
     pub fn create(
         binaries: &Path,
         (servers, agents): (u8, u8),
         family: Option<&str>,
         keeps_few_pods: bool,
+        cri_o: Option<&Path>,
     ) -> Result<Self> {
         let images = images(binaries)?;
 
@@ -47,7 +48,11 @@ impl ConformanceCluster {
 
         environment.extend(keeps_few_pods.then(|| ("KONTIKI_TERMINATED_POD_GC_THRESHOLD", "100".to_owned())));
         let local = LocalCluster::create_hosts_with("conformance", (servers, agents), environment)?;
-        local.load(&images)?;
+
+        if cri_o.is_none() {
+            local.load(&images)?;
+        }
+
         let kubeconfig = local.folder().join("kubeconfig-inside");
         let text = std::fs::read_to_string(&local.kubeconfig).context("the kubeconfig of the cluster")?;
         std::fs::write(&kubeconfig, inside(&text))?;
@@ -64,7 +69,11 @@ impl ConformanceCluster {
 
         for host in node.hosts() {
             node.check_apart(&host)?;
-            node.pull_from_registry(&host)?;
+
+            match cri_o {
+                Some(programs) => node.restart_with_cri_o(&host, programs)?,
+                None => node.pull_from_registry(&host)?,
+            }
         }
 
         if let Some(family) = family {
@@ -214,6 +223,28 @@ impl ConformanceCluster {
         }
 
         Ok(())
+    }
+
+    /// Ends the containerd of a host, and starts the host with CRI-O, which pulls from the registry of this program.
+    fn restart_with_cri_o(&self, host: &str, programs: &Path) -> Result<()> {
+        let scripts = concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/cri-o");
+        self.local.on_host(&["kill", "--containers"], host)?;
+        let mut restart = self.local.for_host(&["restart"], host)?;
+
+        restart
+            .env("PATH", format!("{scripts}:{}", std::env::var("PATH")?))
+            .env("CRI_O_PROGRAMS", std::path::absolute(programs)?)
+            .env("CRI_O_REGISTRY", format!("{HOST}:{REGISTRY}"))
+            .env("CRI_O_PAUSE_IMAGE", "registry.k8s.io/pause:3.10.2");
+
+        anyhow::ensure!(restart.status()?.success(), "{host} does not start with CRI-O");
+        anyhow::ensure!(self.cri_o_storage(host).is_some(), "{host} has not started CRI-O");
+        Ok(())
+    }
+
+    /// The folder with the images and containers of a host that runs CRI-O.
+    pub fn cri_o_storage(&self, host: &str) -> Option<PathBuf> {
+        Some(self.folder().join(host).join("cri-o")).filter(|folder| folder.exists())
     }
 
     /// The process ids of kontiki on all hosts.
