@@ -93,6 +93,7 @@ import_image() { runtime images import - <"$1" >/dev/null; }
 add_handler() {
     worker install -D /dev/stdin "/etc/kontiki/containerd.d/$1.toml" <"$VALUES/$1.toml"
     shows "$1 {\"runtime.kontiki.local/$1\":\"true\"}" field "runtimeclass/$1" '.handler} {.scheduling.nodeSelector'
+    step "the runtime is $(field node/agent-0 .status.nodeInfo.containerRuntimeVersion)"
 }
 
 crash_both() {
