@@ -35,7 +35,7 @@ const INSTALLED: &str = "/etc/kontiki/kubeconfig";
 const JOIN_TOKEN: &str = "server/join-token";
 
 // The flags of a command that acts as the user of a kubeconfig.
-#[derive(Debug, Args)]
+#[derive(Debug, Default, Args)]
 pub(super) struct ApiFlags {
     /// Kubeconfig; by default the files of KUBECONFIG, merged as in kubectl, or else ~/.kube/config or /etc/kontiki/kubeconfig.
     #[arg(long, value_name = "FILE")]
@@ -49,7 +49,7 @@ pub(super) struct ApiFlags {
 }
 
 /// The cluster to ask, and the credentials for it.
-#[derive(Debug, Args)]
+#[derive(Debug, Default, Args)]
 pub(super) struct ConnectionFlags {
     /// The same as --local.
     #[arg(long = "name", value_name = "NAME", conflicts_with_all = ["local", "kubeconfig", "context", "server", "data_dir"])]
@@ -175,6 +175,27 @@ impl ApiFlags {
 }
 
 impl ConnectionFlags {
+    /// The cluster of a client, for a command without these flags.
+    pub(super) fn of_client(client: KubeconfigClient) -> Self {
+        let location = ClusterLocation::Kubeconfig {
+            client: Box::new(client),
+            local: None,
+        };
+
+        Self {
+            location: OnceLock::from(Box::new(location)),
+            ..Self::default()
+        }
+    }
+
+    /// The cluster of the server on this host, whatever the kubeconfig of root says.
+    pub(super) fn of_own_server() -> Result<Self, Failure> {
+        Ok(Self {
+            data_dir: Some(own_url::data_dir(None)?),
+            ..Self::default()
+        })
+    }
+
     /// Says that the command changes nothing. Every other one is treated as a change, see [`Self::need_one_cluster`].
     pub(super) fn reading(self) -> Self {
         Self {

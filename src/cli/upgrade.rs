@@ -2,6 +2,8 @@
 
 mod apply;
 mod fleet;
+mod health;
+mod job;
 mod survey;
 
 use clap::Subcommand;
@@ -26,6 +28,9 @@ pub(super) enum UpgradeVerb {
     /// Upgrade all hosts over SSH: a backup, the servers one at a time, then the worker nodes. It stops at the first failure,
     /// and continues when it is repeated.
     Apply(Box<apply::UpgradeApplyArgs>),
+    /// Upgrade the host of a Job of system-upgrade-controller, once the hosts before it are upgraded. The image kontiki-upgrade
+    /// runs this command.
+    Job(job::UpgradeJobArgs),
     /// Roll all hosts back to the binaries that they had before `kontiki upgrade apply`, unless the upgrade is committed.
     Rollback(Box<fleet::FleetFlags>),
     /// Let the cluster use the features of the new version, once all servers run it. Afterwards no server can roll back to the
@@ -55,6 +60,7 @@ impl UpgradeVerb {
                 return run(async { survey::run(&connection, &connection.api()?, output).await });
             }
             Self::Apply(apply) => return apply.run(progress),
+            Self::Job(job) => return job.run(progress),
             Self::Rollback(flags) => return apply::roll_back(&flags, progress),
             Self::Commit { connection, output } => (
                 run(async { connection.members()?.commit_upgrade().await })?,

@@ -13,7 +13,12 @@ pub fn is_outdated(version: &str) -> bool {
         return false;
     };
 
-    numbers(release) < numbers(PREVIOUS)
+    is_older(release, PREVIOUS)
+}
+
+/// Compares two versions of Kontiki, such as `0.5.0`. A pre-release counts as its release.
+pub fn is_older(one: &str, other: &str) -> bool {
+    numbers(one) < numbers(other)
 }
 
 fn numbers(release: &str) -> Vec<u32> {

@@ -101,8 +101,31 @@ impl KubeconfigClient {
         let cluster = json!({"server": url, "certificate-authority-data": STANDARD.encode(authority)});
         let user = json!({"client-certificate-data": STANDARD.encode(certificate), "client-key-data": STANDARD.encode(key)});
 
+        Self::direct(&cluster, &user, "")
+    }
+
+    /// The client of a pod. `folder` has the files of its service account. It uses no proxy.
+    ///
+    /// # Errors
+    /// One of the files is missing or invalid.
+    pub fn with_service_account(url: &str, folder: &Path) -> Result<Self, Failure> {
+        let failure = |why: &dyn std::fmt::Display| {
+            Failure::new(FailureCode::Usage, "cannot use the service account of this pod").why(why)
+        };
+
+        let namespace = text_file::read(&folder.join("namespace")).map_err(|error| failure(&error))?;
+        let cluster =
+            json!({"server": url, "certificate-authority": folder.join("ca.crt").display().to_string()});
+        let user = json!({"tokenFile": folder.join("token").display().to_string()});
+
+        Self::direct(&cluster, &user, namespace.trim()).map_err(|error| failure(&error))
+    }
+
+    fn direct(cluster: &Value, user: &Value, namespace: &str) -> Result<Self, KubeconfigError> {
+        let context = json!({"cluster": "own", "user": "own", "namespace": namespace});
+
         let file = json!({
-            "current-context": "own", "contexts": [{"name": "own", "context": {"cluster": "own", "user": "own"}}],
+            "current-context": "own", "contexts": [{"name": "own", "context": context}],
             "clusters": [{"name": "own", "cluster": cluster}], "users": [{"name": "own", "user": user}],
         });
 

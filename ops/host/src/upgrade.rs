@@ -5,8 +5,10 @@
 pub mod changes;
 pub mod hosts;
 pub mod login;
+pub mod pod;
 pub mod release;
 pub mod signature;
+pub mod turn;
 
 use std::collections::BTreeMap;
 

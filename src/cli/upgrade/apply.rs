@@ -1,7 +1,7 @@
 //! `kontiki upgrade apply` and `rollback`: replace the program of all hosts. The hosts record the progress, so either command
 //! continues where an earlier one has stopped, also from another machine.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::Args;
 use command::failure::{Failure, FailureCode};
@@ -15,7 +15,11 @@ use kontiki_host::upgrade::login::HostLock;
 use kontiki_host::upgrade::release::KontikiRelease;
 use kontiki_host::upgrade::signature::PublisherKey;
 
-use super::fleet::{FleetFlags, ReachedHost, UpgradeFleet, print_order};
+use super::fleet::{FleetFlags, ReachedHost, UpgradeFleet, feature_level, print_order};
+use super::health;
+use crate::cli::member::ConnectionFlags;
+
+pub(super) const BACKUP_DIR: &str = "/var/backups/kontiki-upgrade";
 
 #[derive(Debug, Args)]
 pub(in crate::cli) struct UpgradeApplyArgs {
@@ -28,7 +32,7 @@ pub(in crate::cli) struct UpgradeApplyArgs {
     #[arg(long, value_name = "FILE")]
     public_key: Option<PathBuf>,
     /// Where the contacted server writes a backup first: a directory on its host, or s3://, gs:// or az://BUCKET/FOLDER.
-    #[arg(long, value_name = "DIR", default_value = "/var/backups/kontiki-upgrade", value_parser = crate::cli::backup::directory)]
+    #[arg(long, value_name = "DIR", default_value = BACKUP_DIR, value_parser = crate::cli::backup::directory)]
     backup: PathBuf,
     /// Install although a host does not meet the requirements, and run no test pods.
     #[arg(long)]
@@ -45,10 +49,11 @@ impl UpgradeApplyArgs {
         let mut fleet = self.fleet.reach(progress)?;
         self.check(&fleet, &release)?;
 
-        let is_done =
-            |one: &ReachedHost| one.found.get("release") == release.id && one.found.get("running") == "new";
-
-        let pending: Vec<_> = fleet.hosts.iter().filter(|one| !is_done(one)).collect();
+        let pending: Vec<_> = fleet
+            .hosts
+            .iter()
+            .filter(|one| !one.has_upgraded_to(&release))
+            .collect();
 
         for one in &pending {
             let processor = one.found.get("processor");
@@ -77,10 +82,12 @@ impl UpgradeApplyArgs {
             let running = progress.step(&format!("upgrading {}", one.host.label()));
 
             let mut upgrade = || {
-                self.fleet.wait_for_others(&one.host)?;
+                self.fleet
+                    .health
+                    .wait_for_others(&self.fleet.connection, &one.host)?;
                 fleet.holds.iter_mut().try_for_each(HostLock::check)?;
                 one.login.run("upgrade", &step)?;
-                self.fleet.wait_after(one)
+                self.fleet.health.wait_after(&self.fleet.connection, one)
             };
 
             upgrade().map_err(|failure| {
@@ -124,7 +131,7 @@ impl UpgradeApplyArgs {
 
         run(async {
             for one in &fleet.hosts {
-                if let Some(why) = self.fleet.fault(&one.host).await? {
+                if let Some(why) = health::fault(&self.fleet.connection, &one.host).await? {
                     return Err(Failure::new(FailureCode::Conflict, "the cluster is not ready for the upgrade").why(why).fix(
                         "repair the host, leave a worker node out with --skip, or undo an upgrade with `kontiki upgrade rollback`",
                     ));
@@ -142,66 +149,44 @@ impl UpgradeApplyArgs {
         release: &mut KontikiRelease,
         progress: &ProgressReporter,
     ) -> Result<(), Failure> {
-        let id = release.id.clone();
-
-        for one in pending.iter().filter(|one| one.found.get("release") != id) {
-            let running = progress.step(&format!("copying the release to {}", one.host.label()));
-            let (archive, sum) = release.archive(one.found.get("processor"))?;
-
-            one.login
-                .run_with("copy the release to", &["receive", &id, &sum], archive.into())?;
-
-            if let Some(format) = one.found.package() {
-                let (package, sum) = release.package(one.found.get("processor"), format)?;
-
-                one.login
-                    .run_with("copy the package to", &["receive_package", &sum], package.into())?;
-            }
-
-            running.done(&format!("{} has the release", one.host.label()));
+        for one in pending {
+            one.receive(release, progress)?;
         }
 
-        // Only the new program knows what it can follow, and each server has its own disk.
         for one in pending.iter().filter(|one| one.host.role == ServiceRole::Server) {
-            one.login.run("plan the upgrade on", &["plan", &id])?;
+            one.plan(release)?;
         }
 
-        let running = progress.step("writing a backup");
+        back_up(&self.fleet.connection, &self.backup, progress)?;
 
-        let backup: Backup = run(self.fleet.connection.members()?.create_backup(&self.backup))?;
-
-        running.done(&format!(
-            "backup {} written to {}",
-            backup.name,
-            self.backup.display()
-        ));
-
-        // The first new server raises a lower level to that of the previous release, which is no commit.
-        let level = self
-            .fleet
-            .feature_level()?
-            .max(raft_store::FEATURE_LEVEL_MIN)
-            .to_string();
-
-        pending.iter().try_for_each(|one| {
-            one.login
-                .run("save the binary of", &["keep", &id, &one.host.id, &level])
-                .map(drop)
-        })
+        let level = feature_level(&self.fleet.connection)?;
+        pending.iter().try_for_each(|one| one.keep(release, level))
     }
 }
 
+/// Lets the contacted server write a backup.
+pub(super) fn back_up(
+    connection: &ConnectionFlags,
+    dir: &Path,
+    progress: &ProgressReporter,
+) -> Result<(), Failure> {
+    let running = progress.step("writing a backup");
+    let backup: Backup = run(connection.members()?.create_backup(dir))?;
+
+    running.done(&format!("backup {} written to {}", backup.name, dir.display()));
+    Ok(())
+}
+
 pub(super) fn roll_back(flags: &FleetFlags, progress: &ProgressReporter) -> Result<(), Failure> {
-    let level =
-        flags.feature_level().map_err(|failure| {
-            match failure.is(FailureCode::Unavailable) {
+    let level = feature_level(&flags.connection).map_err(|failure| {
+        match failure.is(FailureCode::Unavailable) {
         true => failure.fix(format!(
             "if no server works, run on each: sudo {UPGRADE_DIR}/previous/kontiki install server; if that \
              directory has a package, install it instead"
         )),
         false => failure,
     }
-        })?;
+    })?;
 
     let mut fleet = flags.reach(progress)?;
 
@@ -245,13 +230,14 @@ pub(super) fn roll_back(flags: &FleetFlags, progress: &ProgressReporter) -> Resu
 
         let mut go_back = || {
             if !one.host.is_down {
-                flags.wait_for_others(&one.host)?;
+                flags.health.wait_for_others(&flags.connection, &one.host)?;
             }
 
-            flags.wait_for_journals()?;
+            flags.health.wait_for_journals(&flags.connection)?;
 
             fleet.holds.iter_mut().try_for_each(HostLock::check)?;
-            one.host.check_rollback(&one.found, flags.feature_level()?)?;
+            one.host
+                .check_rollback(&one.found, feature_level(&flags.connection)?)?;
 
             one.login
                 .run("roll back", &["switch", "previous", "new", "--no-check"])?;
@@ -260,7 +246,7 @@ pub(super) fn roll_back(flags: &FleetFlags, progress: &ProgressReporter) -> Resu
             if one.host.is_down {
                 Ok(())
             } else {
-                flags.wait_after(one)
+                flags.health.wait_after(&flags.connection, one)
             }
         };
 

@@ -1,22 +1,18 @@
-//! The hosts of a cluster during an upgrade: finds and locks them, and changes one at a time between checks of health.
-
-use std::time::{Duration, Instant};
+//! The hosts of a cluster during an upgrade: finds and locks them, and prepares each for its new program.
 
 use clap::Args;
 use command::failure::{Failure, FailureCode};
 use command::process::run;
 use command::progress::ProgressReporter;
-use kontiki_backup::restore::{JOURNAL_LABEL, journal_name};
 use kontiki_host::role::ServiceRole;
 use kontiki_host::upgrade::hosts::{self, HostInspection, UpgradeHost};
 use kontiki_host::upgrade::login::{HostLock, HostLogin};
-use netproxy::views::{items, text};
+use kontiki_host::upgrade::release::KontikiRelease;
+use netproxy::views::items;
 
+use super::health::HealthFlags;
 use super::survey;
 use crate::cli::member::ConnectionFlags;
-
-const SYSTEM_CONFIG_MAPS: &str = "/api/v1/namespaces/kube-system/configmaps";
-const POLL_PAUSE: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Args)]
 pub(in crate::cli) struct FleetFlags {
@@ -31,12 +27,8 @@ pub(in crate::cli) struct FleetFlags {
     /// Hosts to leave as they are.
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     skip: Vec<String>,
-    /// How long the cluster must stay healthy after each host.
-    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = crate::cli::access::duration)]
-    settle: Duration,
-    /// How long to wait for the cluster to become healthy.
-    #[arg(long, value_name = "TIME", default_value = "5m", value_parser = crate::cli::access::duration)]
-    timeout: Duration,
+    #[command(flatten)]
+    pub(super) health: HealthFlags,
     /// Check the hosts and print their order, and change nothing.
     #[arg(long)]
     pub(super) dry_run: bool,
@@ -163,102 +155,67 @@ impl FleetFlags {
             ssh: (!is_own).then(|| (self.ssh.clone(), destination.clone())),
         })
     }
+}
 
-    pub(super) fn feature_level(&self) -> Result<u32, Failure> {
-        run(async { Ok(self.connection.members()?.feature_levels().await?.used) })
+impl ReachedHost {
+    /// Whether an upgrade has installed this release, and the service has started with it.
+    pub(super) fn has_upgraded_to(&self, release: &KontikiRelease) -> bool {
+        self.found.get("release") == release.id && self.found.get("running") == "new"
     }
 
-    /// Waits until the servers other than this host can carry the cluster.
-    pub(super) fn wait_for_others(&self, host: &UpgradeHost) -> Result<(), Failure> {
-        self.wait(
-            &format!("the cluster is not healthy enough to restart {}", host.label()),
-            Duration::ZERO,
-            async || {
-                Ok(hosts::unhealthy(
-                    &self.connection.members()?.list().await?,
-                    Some(host),
-                ))
-            },
-        )
+    /// Copies the release to the host, unless it is there.
+    pub(super) fn receive(
+        &self,
+        release: &mut KontikiRelease,
+        progress: &ProgressReporter,
+    ) -> Result<(), Failure> {
+        if self.found.get("release") == release.id {
+            return Ok(());
+        }
+
+        let running = progress.step(&format!("copying the release to {}", self.host.label()));
+        let (archive, sum) = release.archive(self.found.get("processor"))?;
+
+        self.login.run_with(
+            "copy the release to",
+            &["receive", &release.id, &sum],
+            archive.into(),
+        )?;
+
+        if let Some(format) = self.found.package() {
+            let (package, sum) = release.package(self.found.get("processor"), format)?;
+
+            self.login
+                .run_with("copy the package to", &["receive_package", &sum], package.into())?;
+        }
+
+        running.done(&format!("{} has the release", self.host.label()));
+        Ok(())
     }
 
-    /// Waits until no restore or undelete is being written in parts.
-    ///
-    /// Upgrade from 0.5.0: its servers would never write the remaining parts.
-    pub(super) fn wait_for_journals(&self) -> Result<(), Failure> {
-        let unfinished = async || {
-            let query = [("labelSelector", JOURNAL_LABEL)];
-            let listed = self.connection.api()?.get(SYSTEM_CONFIG_MAPS, &query).await?;
-
-            // Admission protects the name, and not the label.
-            let mut names = items(&listed["items"])
-                .iter()
-                .map(|map| text(&map["metadata"]["name"]));
-            let record = names.find(|name| name.starts_with(&journal_name("")));
-
-            Ok(record.map(|name| format!("the ConfigMap kube-system/{name} has its remaining objects")))
-        };
-
-        self.wait("a restore or an undelete has not ended", Duration::ZERO, unfinished)
-            .map_err(|failure| {
-                failure.fix("repeat the command after `kontiki volume wait`; to give up those objects, delete the ConfigMap")
-            })
-    }
-
-    /// Waits until a restarted host and the cluster work, and have done so for a while.
-    pub(super) fn wait_after(&self, one: &ReachedHost) -> Result<(), Failure> {
-        let what = format!(
-            "the cluster is not healthy after the restart of {}",
-            one.host.label()
-        );
-
-        self.wait(&what, self.settle, async || self.fault(&one.host).await)?;
-
-        one.login
-            .run("keep the service running on", &["verify"])
+    /// Checks a server with the received program. Only that knows what it can follow, and each server has its own disk.
+    pub(super) fn plan(&self, release: &KontikiRelease) -> Result<(), Failure> {
+        self.login
+            .run("plan the upgrade on", &["plan", &release.id])
             .map(drop)
     }
 
-    /// Says what is wrong with the servers, or with the node of this host.
-    pub(super) async fn fault(&self, host: &UpgradeHost) -> Result<Option<String>, Failure> {
-        let api = self.connection.api()?;
-        api.send("/readyz", &[], "*/*", None).await?;
+    /// Saves the present program for a rollback. `level` is the feature level of the cluster.
+    pub(super) fn keep(&self, release: &KontikiRelease, level: u32) -> Result<(), Failure> {
+        // The first new server raises a lower level to that of the previous release, which is no commit.
+        let level = level.max(raft_store::FEATURE_LEVEL_MIN).to_string();
 
-        if let Some(node) = &host.node
-            && !hosts::is_ready(&api.get(&format!("/api/v1/nodes/{node}"), &[]).await?)
-        {
-            return Ok(Some(format!("node {node} is not Ready")));
-        }
-
-        Ok(hosts::unhealthy(&self.connection.members()?.list().await?, None))
+        self.login
+            .run(
+                "save the binary of",
+                &["keep", &release.id, &self.host.id, &level],
+            )
+            .map(drop)
     }
+}
 
-    fn wait(
-        &self,
-        what: &str,
-        lasting: Duration,
-        fault: impl AsyncFn() -> Result<Option<String>, Failure>,
-    ) -> Result<(), Failure> {
-        let began = Instant::now();
-        let mut healthy_since = None;
-
-        run(async {
-            loop {
-                match fault().await.unwrap_or_else(|failure| Some(failure.summary())) {
-                    None if healthy_since.get_or_insert_with(Instant::now).elapsed() >= lasting => {
-                        return Ok(());
-                    }
-                    None => {}
-                    Some(why) if began.elapsed() >= self.timeout => {
-                        return Err(Failure::new(FailureCode::TimedOut, what).why(why));
-                    }
-                    Some(_) => healthy_since = None,
-                }
-
-                tokio::time::sleep(POLL_PAUSE).await;
-            }
-        })
-    }
+pub(super) fn feature_level(connection: &ConnectionFlags) -> Result<u32, Failure> {
+    run(async { Ok(connection.members()?.feature_levels().await?.used) })
 }
 
 /// The answer of a dry run.

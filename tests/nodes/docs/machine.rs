@@ -51,6 +51,7 @@ impl Machine {
             .env_clear()
             // They save CPU time in each run of kubectl.
             .envs(std::env::vars_os().filter(|(name, _)| name == "GOGC" || name == "GOMEMLIMIT"))
+            .envs(std::env::var_os("PROJECTS").map(|folder| ("PROJECTS", folder)))
             .env("PATH", path)
             .env("HOME", folder.join("home"))
             .env("ADDRESS", format!("10.0.0.{}", 11 + host))

@@ -88,6 +88,30 @@ fn an_older_cluster_keeps_its_tokens_and_its_shared_hosts() -> Result<()> {
     play(&HOSTS[..2], &old(), &story)
 }
 
+/// system-upgrade-controller from the folder `PROJECTS` upgrades three servers and a worker node with the image of a release.
+#[test]
+fn a_plan_upgrades_servers_first_and_stops_at_a_failure() -> Result<()> {
+    if std::env::var_os("PROJECTS").is_none() {
+        skipped::report!("PROJECTS is not set");
+        return Ok(());
+    }
+
+    let story = [
+        "start_pod",
+        "publish_image",
+        "install_controller",
+        "stop_at_failure",
+        // The planted fault stops the service of a host, and its ingress with it.
+        "start_clients",
+        "continue_plan",
+        "count_failures",
+        "repeat_plan",
+        "undo_plan",
+    ];
+
+    play(&["alone", "worker", "second", "third"], "", &story)
+}
+
 /// The story with pushed images, and with moves and backups of volumes.
 fn play_with_volumes(third_voter: &'static str) -> Result<()> {
     let story = "start_bucket fill install_databases install_writer back_up start_load \

@@ -236,4 +236,5 @@ back() {
 . tests/nodes/docs/upgrade_clients.sh
 . tests/nodes/docs/upgrade_defaults.sh
 . tests/nodes/docs/upgrade_load.sh
+. tests/nodes/docs/upgrade_plan.sh
 "$1"

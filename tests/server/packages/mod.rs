@@ -212,6 +212,7 @@ fn check_lists(packages: &Packages) -> Result<()> {
         ".tar.gz",
         "64.oci.tar",
         ".dev.oci.tar",
+        ".upgrade.oci.tar",
         ".cdx.json",
     ] {
         assert!(sums.lines().any(|line| line.ends_with(end)), "no {end} in {sums}");

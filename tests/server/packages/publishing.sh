@@ -102,6 +102,13 @@ CARGO_HOME=$work "$work/checkout/x" package --fast --no-runtime --binary /bin/tr
 [ "$(dpkg-deb --field "$release/kontiki_9.0.0-rc.1_$processor.deb" Version)" = 9.0.0~rc.1 ]
 [ "$(grep -Ec '  kontiki.9\.0\.0-rc\.1.*\.(deb|rpm)$' "$release/SHA256SUMS")" = 2 ]
 
+# The image for upgrades has a release that verifies, with the archive and both packages.
+mkdir "$work/upgrade"
+tar -C "$work/upgrade" -xf "$release"/*.upgrade.oci.tar
+for blob in "$work"/upgrade/blobs/sha256/*; do tar -C "$work/upgrade" -xzf "$blob" 2>/dev/null || true; done
+[ "$(cd "$work/upgrade/release" && sha256sum --check --strict SHA256SUMS | grep -Ec '\.(tar\.gz|deb|rpm): OK$')" = 3 ]
+[ -x "$work/upgrade/usr/bin/kontiki" ]
+
 # Each image is pushed once, for all processors.
 python3 examples/images/mkimage.py "$release/kontiki-9.0.0-rc.1-other64.oci.tar" kontiki packaging/action --architecture other64
 (cd "$release" && sha256sum -- *other64* >>SHA256SUMS)
@@ -116,4 +123,5 @@ chmod +x "$work/bin/skopeo"
 (export KONTIKI_REGISTRY=registry.invalid/Owner GITHUB_ACTOR=owner GH_TOKEN=secret && publish v9.0.0-rc.1) >"$work/published"
 grep -qx -e --prerelease "$work/published"
 [ "$(grep ^docker: "$work/published")" = "docker://registry.invalid/owner/kontiki:9.0.0-rc.1 $processor other64
-docker://registry.invalid/owner/kontiki-dev:9.0.0-rc.1 $processor" ]
+docker://registry.invalid/owner/kontiki-dev:9.0.0-rc.1 $processor
+docker://registry.invalid/owner/kontiki-upgrade:9.0.0-rc.1 $processor" ]

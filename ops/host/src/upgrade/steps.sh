@@ -1,6 +1,6 @@
 #!/bin/sh
-# The steps of `kontiki upgrade apply` and `rollback` on one host, as root: steps.sh STEP [ARGUMENT…]. The command sends this
-# text with each step, so the installed version need not know it. Each step can be interrupted and repeated.
+# The steps of `kontiki upgrade apply`, `job` and `rollback` on one host, as root: steps.sh STEP [ARGUMENT…]. The command sends
+# this text with each step, so the installed version need not know it. Each step can be interrupted and repeated.
 set -eu
 PATH=$PATH:/usr/local/sbin:/usr/local/bin:/usr/sbin:/sbin
 umask 022
@@ -10,6 +10,7 @@ umask 022
 #            On a host that a package has installed, each of the three also has kontiki.deb or kontiki.rpm.
 # running    `new` or `previous`, once that has been installed and works
 # finished   exists if the upgrade has reached all hosts
+# failure    the attempt of a Plan that has failed here, and from the second line on, why
 dir=/usr/local/lib/kontiki-upgrade
 
 fail() { echo "$*" >&2 && exit 1; }
@@ -236,6 +237,15 @@ step_verify() {
 }
 
 step_finish() { touch $dir/finished; }
+
+# record_failure ATTEMPT WHY
+step_record_failure() { printf '%s\n' "$@" >$dir/failure; }
+
+# failure ATTEMPT: prints why it has failed, if it has.
+step_failure() { [ "$(content failure | head -n 1)" != "$1" ] || content failure | tail -n +2; }
+
+# compare FILE: prints `same` if the service has this program.
+step_compare() { ! cmp -s "$1" $program || echo same; }
 
 step=$1
 shift
