@@ -122,7 +122,9 @@ fn select(nodes: &[Value], named: &[String]) -> Result<(Vec<String>, ProbeStates
             None if runtime.starts_with("containerd:") => ready.push(name(node)),
             None => others.push((
                 name(node),
-                CheckPodState::Unchecked("its runtime is not containerd".to_owned()),
+                CheckPodState::Unchecked(format!(
+                    "only containerd can import the image of the test pod, and this node runs {runtime}"
+                )),
             )),
         }
     }

@@ -95,7 +95,8 @@ impl RuntimeChoice {
         match self {
             Self::NoNode => unit.replace(" containerd.service", ""),
             Self::Own => unit.replace(" containerd.service", &format!(" {SERVICE}.service")),
-            Self::Foreign => unit.to_owned(),
+            // At a shutdown, the node needs its runtime to stop the pods. systemd ignores a unit that is not installed.
+            Self::Foreign => unit.replace("\nAfter=", "\nAfter=crio.service "),
         }
     }
 }
@@ -200,6 +201,11 @@ pub(crate) fn drop_in_error(program: &Path) -> Option<DropInError> {
         Ok(reviewed) => reviewed.ignored,
         Err(error) => Some(error),
     }
+}
+
+/// The first drop-in, if the host has any.
+pub(crate) fn first_drop_in() -> Option<std::path::PathBuf> {
+    drop_ins::files(Path::new(drop_ins::DIR)).ok()?.into_iter().next()
 }
 
 fn has_selinux() -> bool {

@@ -38,6 +38,8 @@ printf '[Service]\nExecStart=%s\n' "$1/crio --root /var/lib/containerd/cri-o --p
     >/etc/systemd/system/crio.service
 systemctl daemon-reload
 
+shows 'warn no container runtime answers* -> systemctl enable --now crio*' finding containerd
+
 # CRI-O itself says only that it finds no network.
 network 'plugin_dirs = ["/opt/empty"]'
 shows "fail *plugins in /opt/empty, which lacks bridge* -> add \"*\" to plugin_dirs in the section crio.network*" finding cni
@@ -45,10 +47,16 @@ network "plugin_dirs = [\"$plugins\"]" 'network_dir = "/etc/other"'
 shows 'fail *from /etc/other -> set network_dir = "/etc/cni/net.d" in CRI-O*' finding cni
 network "plugin_dirs = [\"$plugins\"]"
 shows 'ok *' finding cni
+shows 'warn cri-o 1.36.* can only pull images: *need containerd -> use a registry*' finding images
+mkdir -p /etc/kontiki/containerd.d
+touch /etc/kontiki/containerd.d/a.toml
+shows 'warn /etc/kontiki/containerd.d/a.toml has no effect*' finding drop-ins
+rm -r /etc/kontiki/containerd.d
 
 kontiki install server --runtime-endpoint $socket 2>&1 | tee /run/install.log
 grep -q 'not checked whether pods start.*only containerd can import the image of the test pod' /run/install.log
 [ ! -e /etc/systemd/system/kontiki-containerd.service ]
+grep -q '^After=crio.service' /etc/systemd/system/kontiki.service
 shows 'cri-o://1.36.*' field "node/$(hostname)" .status.nodeInfo.containerRuntimeVersion
 pod old
 resolves old

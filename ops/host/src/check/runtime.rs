@@ -27,6 +27,7 @@ pub(super) fn check(wanted: &IntendedUse) -> Vec<HostFinding> {
     findings.extend(earlier_network().filter(|_| wanted.has_own_network));
 
     if !wanted.has_own_runtime {
+        findings.extend(ignored_drop_ins());
         return findings;
     }
 
@@ -163,6 +164,7 @@ fn foreign(wanted: &IntendedUse) -> Vec<HostFinding> {
             let text = format!("no container runtime answers at {}: {why}", socket.display());
 
             let fix = match containerd::program("containerd") {
+                _ if socket.ends_with("crio.sock") => "systemctl enable --now crio",
                 Some(_) => "systemctl enable --now containerd, or set --runtime-endpoint",
                 None => &installation(),
             };
@@ -192,7 +194,35 @@ fn foreign(wanted: &IntendedUse) -> Vec<HostFinding> {
     std::iter::once(state)
         .chain(wanted.has_own_network.then(|| network(&report)))
         .chain(oom_scores(&report))
+        .chain(features(&name))
         .collect()
+}
+
+/// `runtime` is a name with a version.
+fn features(runtime: &str) -> Option<HostFinding> {
+    (!runtime.starts_with("containerd ")).then(|| {
+        HostFinding::warn(
+            "images",
+            format!(
+                "{runtime} can only pull images: pushed and shared images, archives, the mirrors and TLS settings of \
+                 registries.yaml, and `kontiki check cluster` need containerd"
+            ),
+            "use a registry, and put mirrors into the runtime's own configuration; or omit --runtime-endpoint",
+        )
+    })
+}
+
+fn ignored_drop_ins() -> Option<HostFinding> {
+    let file = own_runtime::first_drop_in()?;
+
+    Some(HostFinding::warn(
+        "drop-ins",
+        format!(
+            "{} has no effect: it is for {SERVICE}, and the node uses another runtime",
+            file.display()
+        ),
+        "move its settings to the configuration of that runtime, and remove the file",
+    ))
 }
 
 fn oom_scores(report: &RuntimeReport) -> Option<HostFinding> {
