@@ -10,7 +10,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use futures::StreamExt as _;
+use futures::future::{BoxFuture, Shared};
+use futures::{FutureExt as _, StreamExt as _};
 use parking_lot::Mutex;
 use prost::Message;
 use proto::cri::UInt64Value;
@@ -36,9 +37,11 @@ const WINDOW_MAX: Duration = Duration::from_secs(60);
 pub struct SandboxedUsage {
     /// By the id of the container. There are at most as many as running containers at the last request.
     readings: Mutex<BTreeMap<String, SandboxedReading>>,
-    /// The end of the last round of calls. It is locked during a round.
-    refreshed_at: tokio::sync::Mutex<Option<Instant>>,
+    last_round: Mutex<Option<RoundOfCalls>>,
 }
+
+/// Ends with the round, and returns that moment.
+type RoundOfCalls = Shared<BoxFuture<'static, Instant>>;
 
 #[derive(Clone, Copy, Debug)]
 struct SandboxedReading {
@@ -100,9 +103,8 @@ pub(crate) async fn refresh(context: &AgentContext) {
 
     let endpoint = &context.options.runtime_endpoint;
     let channel = grpc::unix(Path::new(endpoint.strip_prefix("unix://").unwrap_or(endpoint)).into());
-    let round = tasks::spawn(async move { usage.run_round(&channel, &ids).await });
 
-    let _ = tokio::time::timeout(WAIT_MAX, round).await;
+    let _ = tokio::time::timeout(WAIT_MAX, usage.current_round(channel, ids)).await;
 }
 
 impl SandboxedUsage {
@@ -125,23 +127,37 @@ impl SandboxedUsage {
         }
     }
 
-    /// Requests that arrive during a round share its result.
-    async fn run_round(&self, channel: &Channel, ids: &[String]) {
-        let mut refreshed_at = self.refreshed_at.lock().await;
+    /// Starts a round, unless one is under way or has just ended.
+    fn current_round(self: &Arc<Self>, channel: Channel, ids: Vec<String>) -> RoundOfCalls {
+        let mut last_round = self.last_round.lock();
 
-        if refreshed_at.is_some_and(|at| at.elapsed() < WINDOW_MIN) {
-            return;
+        if let Some(round) = last_round.as_ref() {
+            let ended = round.clone().now_or_never();
+
+            if ended.is_none_or(|ended| ended.elapsed() < WINDOW_MIN) {
+                return round.clone();
+            }
         }
 
-        self.read_all(channel, ids.to_vec()).await;
+        let usage = Arc::clone(self);
+
+        let running = tasks::spawn(async move {
+            usage.run_round(&channel, ids).await;
+            Instant::now()
+        });
+
+        let round = running.map(|ended| ended.unwrap_or_else(|_| Instant::now()));
+        last_round.insert(round.boxed().shared()).clone()
+    }
+
+    async fn run_round(&self, channel: &Channel, ids: Vec<String>) {
+        self.read_all(channel, ids).await;
         let without_rate = self.without_rate();
 
         if !without_rate.is_empty() {
             tokio::time::sleep(WINDOW_MIN).await;
             self.read_all(channel, without_rate).await;
         }
-
-        *refreshed_at = Some(Instant::now());
     }
 
     async fn read_all(&self, channel: &Channel, ids: Vec<String>) {
