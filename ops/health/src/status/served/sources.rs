@@ -712,7 +712,8 @@ pub(super) fn is_ready(node: &UntypedObject) -> bool {
     condition(&node.status, "Ready")["status"] == "True"
 }
 
-/// Whether `kontiki dev` simulates the node, which then has no host.
+/// Whether `kontiki dev` or kwok simulates the node, which then has no host.
 pub(super) fn is_simulated(node: &UntypedObject) -> bool {
-    text(&node.status["nodeInfo"]["containerRuntimeVersion"]).starts_with("simulated:")
+    let runtime = text(&node.status["nodeInfo"]["containerRuntimeVersion"]);
+    runtime.starts_with("simulated:") || runtime.starts_with("kwok-")
 }

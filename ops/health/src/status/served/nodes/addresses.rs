@@ -44,7 +44,6 @@ pub(super) fn shared(nodes: &[UntypedObject]) -> Option<HealthFinding> {
 fn is_addressed_directly(node: &UntypedObject) -> bool {
     is_ready(node)
         && !is_simulated(node)
-        && !text(&node.status["nodeInfo"]["containerRuntimeVersion"]).starts_with("kwok-")
         && !text(&node.status["nodeInfo"]["kubeletVersion"]).is_empty()
         && !node
             .metadata
