@@ -10,7 +10,7 @@ use command::failure::{Failure, FailureCode, FailureContext};
 use command::process::run;
 use kontiki_cluster::administration::AdminAccess;
 use kontiki_cluster::config::cluster::{ClusterFlags, RequestedSettings};
-use kontiki_cluster::config::features::{EnabledComponents, OptionalComponent};
+use kontiki_cluster::config::features::{CloudProvider, EnabledComponents, OptionalComponent};
 use kontiki_cluster::config::ranges::CidrRanges;
 use kontiki_cluster::keys::sealing::KmsEndpoint;
 use kontiki_cluster::peers::{JoinClient, PeersConfig, WitnessEnrolment};
@@ -58,6 +58,8 @@ pub(in crate::cli) struct HostProcessArgs {
     audit_log_maxbackup: usize,
     #[arg(long, env = "KONTIKI_INGRESS_ACCESS_LOG")]
     ingress_access_log: bool,
+    #[arg(long, value_enum, env = "KONTIKI_CLOUD_PROVIDER")]
+    cloud_provider: Option<CloudProvider>,
     #[arg(long, env = "KONTIKI_KMS_ENDPOINT")]
     kms_endpoint: Option<KmsEndpoint>,
     #[arg(long, env = "KONTIKI_TRACING_ENDPOINT")]
@@ -130,7 +132,7 @@ impl HostProcessArgs {
 
         EnabledComponents {
             disable: settings.disable.iter().copied().chain(left).collect(),
-            cloud_provider: None,
+            cloud_provider: self.cloud_provider,
             ingress_access_log: self.ingress_access_log,
         }
     }
