@@ -25,7 +25,7 @@ told() {
     shows '?*' grep -E "\| (warning|still) $2[^|]*( \|   [^|]*)*WorkloadDown: deployment $1/web|\| warning WorkloadDown: deployment $1/web[^|]*$2" server-0.calls
 }
 
-serve server-0 chat 8099
+serve server-0 chat 8099 127.0.0.1
 shows '*default*' kubectl get serviceaccounts
 encrypt_all
 "$KONTIKI" config set 'notify-url=http://127.0.0.1:8099/#format=slack' 'heartbeat-url=http://127.0.0.1:8099/#every=15s' >/dev/null

@@ -1,4 +1,4 @@
-"""A webhook for chat messages on the port in its argument. Like Discord, it refuses more than 2,000 characters.
+"""A webhook for chat messages on the port and address in its arguments. Like Discord, it refuses more than 2,000 characters.
 
 It prints each accepted message as one line, with ` | ` for its line breaks, and `beat` for each heartbeat.
 """
@@ -29,4 +29,4 @@ class Handler(BaseHTTPRequestHandler):
         pass
 
 
-HTTPServer(('127.0.0.1', int(sys.argv[1])), Handler).serve_forever()
+HTTPServer((sys.argv[2], int(sys.argv[1])), Handler).serve_forever()
