@@ -68,6 +68,11 @@ def vm_add_on(story: str) -> Step:
     )
 
 
+def vm_add_on_scenario(name: str) -> Step:
+    """Plays a script of tests/nodes/scenarios/addons in IPVS mode. It needs the test program `nodes`."""
+    return vm_story('scenarios', KONTIKI_VM_DEBIAN='13', KONTIKI_TEST_ADD_ON=name, NODES='$test_program')
+
+
 def chaos(arguments: str, passing_codes: tuple[int, ...] = (0,)) -> Step:
     return Needs(
         root('faults on a real cluster need root'),

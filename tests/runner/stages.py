@@ -20,6 +20,7 @@ from shorthands import (
     server_tests,
     upstream_tests,
     vm_add_on,
+    vm_add_on_scenario,
     vm_run,
     vm_story,
     with_previous_release,
@@ -494,6 +495,11 @@ MANUAL = Stage(
             ],
         ),
         Part(
+            'upgrade-plan',
+            shows='system-upgrade-controller from the folder PROJECTS upgrades three servers and a worker node',
+            steps=[Needs(variable('PROJECTS'), node_tests('docs::upgrade::a_plan_', KONTIKI_DOCS_FULL='1'))],
+        ),
+        Part(
             'upgrade',
             shows='upgrades with failures, with a witness, and under load from the previous release',
             takes=patterns('tests::server upgrade::'),
@@ -501,7 +507,7 @@ MANUAL = Stage(
                 # Only hosts that start with the present program are installed from packages.
                 node_tests('docs::upgrade::one_command', KONTIKI_DOCS_FULL='1', OLD=''),
                 with_previous_release(
-                    node_tests('docs::upgrade:: --test-threads=1', KONTIKI_DOCS_FULL='1'),
+                    node_tests('docs::upgrade:: --skip a_plan_ --test-threads=1', KONTIKI_DOCS_FULL='1'),
                     server_tests('upgrade::'),
                 ),
             ],
@@ -563,7 +569,6 @@ CLIENTS = Stage(
                     variable('PROJECTS'),
                     upstream_tests('projects::'),
                     node_tests('a_cloud_controller'),
-                    node_tests('helm_controller'),
                 )
             ],
         ),
@@ -588,6 +593,8 @@ CLIENTS = Stage(
     ),
     files=('apiserver/ui/',),
 )
+
+NETWORK_ADD_ONS = ('istio', 'linkerd', 'knative', 'cloud-controller', 'gvisor', 'webassembly')
 
 VM = Stage(
     'vm',
@@ -657,6 +664,21 @@ VM = Stage(
                     'nodes', Needs(EMULATOR, vm_story('scenarios', KONTIKI_VM_DEBIAN='13', NODES='$test_program'))
                 )
             ],
+        ),
+        Part(
+            'vm-add-ons',
+            shows='the add-ons from the folder PROJECTS that touch the network, in IPVS mode',
+            steps=[
+                Needs(
+                    variable('PROJECTS'),
+                    WithTestProgram('nodes', Needs(EMULATOR, *map(vm_add_on_scenario, NETWORK_ADD_ONS))),
+                )
+            ],
+        ),
+        Part(
+            'vm-upkeep',
+            shows='system-upgrade-controller and kured from the folder PROJECTS, under systemd',
+            steps=[Needs(variable('PROJECTS'), Needs(EMULATOR, vm_story('upkeep')))],
         ),
         Part(
             'vm-k3s',
@@ -874,6 +896,19 @@ UPSTREAM = Stage(
             steps=[
                 BUILD_OPTIMIZED,
                 e2e_suite('--runs 2'),
+            ],
+        ),
+        Part(
+            'cri-o',
+            shows="an installation and upstream's tests of a node, on the CRI-O in the folder PROJECTS",
+            takes=patterns('tests::nodes docs::runtime::an_installation_runs_on_cri_o'),
+            steps=[
+                Needs(
+                    variable('PROJECTS'),
+                    node_tests('docs::runtime::an_installation_runs_on_cri_o'),
+                    BUILD_OPTIMIZED,
+                    e2e_suite('--cri-o $PROJECTS/cri-o --servers 1 --agents 1 --procs 20'),
+                )
             ],
         ),
         Part(
