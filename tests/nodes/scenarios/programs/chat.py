@@ -1,4 +1,4 @@
-"""A webhook for chat messages on the port and address in its arguments. Like Discord, it refuses more than 2,000 characters.
+"""A webhook for chat messages; its arguments are a port and an address. Like Discord, it takes 2,000 characters.
 
 It prints each accepted message as one line, with ` | ` for its line breaks, and `beat` for each heartbeat.
 """
