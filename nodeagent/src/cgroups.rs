@@ -133,10 +133,10 @@ impl Cgroups {
         }
     }
 
-    /// Looks for the cgroups of containers where the runtime with this name creates them.
+    /// Looks for the cgroups of containers where CRI-O creates them, if that is the runtime.
     #[must_use]
-    pub fn of_runtime(mut self, name: &str) -> Self {
-        self.names.is_cri_o = name == crate::runtime::crio::NAME;
+    pub fn with_cri_o(mut self, is_cri_o: bool) -> Self {
+        self.names.is_cri_o = is_cri_o;
         self
     }
 

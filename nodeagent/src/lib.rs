@@ -404,7 +404,8 @@ async fn build_context(
         CgroupDriver::Cgroupfs
     });
 
-    let cgroups = Arc::new(Cgroups::new(facts.cgroup_config(&options), driver).of_runtime(&runtime_name));
+    let is_cri_o = runtime_name == crate::runtime::crio::NAME;
+    let cgroups = Arc::new(Cgroups::new(facts.cgroup_config(&options), driver).with_cri_o(is_cri_o));
     options.metrics.set_cgroups(Arc::clone(&cgroups));
 
     let limits_swap = cgroups.host().is_v2 && cgroups.host().limits_swap;

@@ -184,7 +184,7 @@ async fn resources(State(agent): State<RunningAgent>) -> Response {
 
 /// Serves metrics that come from many files.
 async fn measured(agent: RunningAgent, write: fn(&AgentMetrics, &mut Scrape)) -> Response {
-    crate::usage::sandboxed::refresh(&agent.context).await;
+    super::stats::refresh_sandboxed(&agent.context).await;
     let metrics = agent.context.options.metrics.clone();
 
     let written = tasks::spawn_blocking(move || {

@@ -20,7 +20,6 @@ use crate::context::AgentContext;
 use crate::model::spec;
 use crate::runtime::RuntimeError;
 use crate::usage::disk::{DiskUsage, FsStats};
-use crate::usage::sandboxed;
 use crate::volumes;
 
 /// Time after which the metrics go without the volumes, because a file server does not answer.
@@ -61,7 +60,7 @@ pub async fn summary(State(agent): State<RunningAgent>, query: AgentQuery) -> Re
     if with_pods {
         tokio::join!(
             context.options.metrics.measure_pods(),
-            sandboxed::refresh(&context)
+            refresh_sandboxed(&context)
         );
     }
 
@@ -181,4 +180,17 @@ async fn images(context: &AgentContext) -> Result<ImageFsStats, RuntimeError> {
             .map(|(id, usage)| (id, size(&usage)))
             .collect(),
     })
+}
+
+/// Asks the runtime about the containers that no cgroup counts. On a node without any, it only reads a file of each cgroup.
+pub(super) async fn refresh_sandboxed(context: &AgentContext) {
+    let metrics = context.options.metrics.clone();
+
+    let finding = tasks::spawn_blocking(move || {
+        metrics.usage(|source| (source.rates.sandboxed.clone(), source.uncounted()))
+    });
+
+    if let Ok(Some((usage, ids))) = finding.await {
+        usage.refresh(&context.options.runtime_endpoint, ids).await;
+    }
 }

@@ -135,7 +135,22 @@ impl<'a> UsageSource<'a> {
 
     fn container(&self, pod: &Pod, id: &str) -> CgroupUsage {
         let of_cgroup = self.cgroup(self.cgroups.container(pod, id));
-        self.rates.sandboxed.complete(id, of_cgroup)
+
+        let Some(reading) = self.rates.sandboxed.of(id) else {
+            return of_cgroup;
+        };
+
+        let cpu = CpuStats {
+            total: reading.cpu_time,
+            ..CpuStats::default()
+        };
+
+        CgroupUsage {
+            cpu: Some(cpu),
+            nano_cores: reading.nano_cores,
+            memory: Some(reading.memory),
+            ..of_cgroup
+        }
     }
 
     /// The pods with a running sandbox.

@@ -17,6 +17,9 @@ pub mod rates;
 pub mod resource;
 pub mod sandboxed;
 
+/// The time between two readings for a client that waits for them.
+const WINDOW_MIN: std::time::Duration = std::time::Duration::from_secs(1);
+
 #[expect(clippy::cast_precision_loss, reason = "a metric has the precision of a float")]
 fn whole(value: u64) -> f64 {
     value as f64

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
+use super::WINDOW_MIN;
 use super::sandboxed::SandboxedUsage;
 
 /// The readings that are kept between two requests.
@@ -17,8 +18,6 @@ pub struct CpuRates {
     pub sandboxed: Arc<SandboxedUsage>,
 }
 
-/// The time between two readings for a client that waits for them.
-pub(super) const WINDOW_MIN: Duration = Duration::from_secs(1);
 /// How long the pods are measured after the last request. Autoscalers ask every 15 seconds.
 const DEMAND_LASTS: Duration = Duration::from_mins(10);
 

@@ -1,9 +1,10 @@
 //! CPU and memory of the containers that run inside a kernel of their own, as with gVisor. The host charges all of it to the
 //! sandbox, so the cgroup of such a container is empty or missing, and only the runtime knows its share.
 //!
-//! The runtime starts a program for each answer. It is therefore asked only about these containers, and only for a request.
+//! The runtime starts a program for each answer. Unlike the kubelet, the agent therefore asks only about these containers, and
+//! only for a request.
 //!
-//! Upstream: `pkg/kubelet/stats`, which asks about all containers and prefers the cgroups that count something.
+//! Upstream: `pkg/kubelet/stats`.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -17,10 +18,8 @@ use prost::Message;
 use proto::cri::UInt64Value;
 use tonic::transport::Channel;
 
-use super::cgroup::{CpuStats, MemoryStats};
-use super::measure::CgroupUsage;
-use super::rates::WINDOW_MIN;
-use crate::context::AgentContext;
+use super::WINDOW_MIN;
+use super::cgroup::MemoryStats;
 use crate::grpc;
 
 /// How long a request waits for the runtime. The API server leaves out a node after five seconds. Later answers serve the next
@@ -44,12 +43,12 @@ pub struct SandboxedUsage {
 type RoundOfCalls = Shared<BoxFuture<'static, Instant>>;
 
 #[derive(Clone, Copy, Debug)]
-struct SandboxedReading {
+pub(super) struct SandboxedReading {
     at: Instant,
     /// Nanoseconds.
-    cpu_time: u64,
-    nano_cores: Option<u64>,
-    memory: MemoryStats,
+    pub(super) cpu_time: u64,
+    pub(super) nano_cores: Option<u64>,
+    pub(super) memory: MemoryStats,
 }
 
 /// The parts of CRI's `ContainerStatsResponse` that are read.
@@ -83,48 +82,26 @@ struct MemoryUsage {
     rss_bytes: Option<UInt64Value>,
 }
 
-/// Brings the readings up to date for a request. On a node without such containers, it only reads a file of each cgroup.
-pub(crate) async fn refresh(context: &AgentContext) {
-    let metrics = context.options.metrics.clone();
+impl SandboxedUsage {
+    /// Brings the readings up to date. `ids` are the running containers that no cgroup counts.
+    pub async fn refresh(self: &Arc<Self>, runtime_endpoint: &str, ids: Vec<String>) {
+        self.readings.lock().retain(|id, _| ids.contains(id));
 
-    let finding = tasks::spawn_blocking(move || {
-        metrics.usage(|source| (Arc::clone(&source.rates.sandboxed), source.uncounted()))
-    });
+        if ids.is_empty() {
+            return;
+        }
 
-    let Ok(Some((usage, ids))) = finding.await else {
-        return;
-    };
+        let socket = runtime_endpoint
+            .strip_prefix("unix://")
+            .unwrap_or(runtime_endpoint);
+        let channel = grpc::unix(Path::new(socket).into());
 
-    usage.readings.lock().retain(|id, _| ids.contains(id));
-
-    if ids.is_empty() {
-        return;
+        let _ = tokio::time::timeout(WAIT_MAX, self.current_round(channel, ids)).await;
     }
 
-    let endpoint = &context.options.runtime_endpoint;
-    let channel = grpc::unix(Path::new(endpoint.strip_prefix("unix://").unwrap_or(endpoint)).into());
-
-    let _ = tokio::time::timeout(WAIT_MAX, usage.current_round(channel, ids)).await;
-}
-
-impl SandboxedUsage {
-    /// Replaces what the cgroup of a container says, if the runtime has reported its usage.
-    pub fn complete(&self, id: &str, of_cgroup: CgroupUsage) -> CgroupUsage {
-        let Some(reading) = self.readings.lock().get(id).copied() else {
-            return of_cgroup;
-        };
-
-        let cpu = CpuStats {
-            total: reading.cpu_time,
-            ..CpuStats::default()
-        };
-
-        CgroupUsage {
-            cpu: Some(cpu),
-            nano_cores: reading.nano_cores,
-            memory: Some(reading.memory),
-            ..of_cgroup
-        }
+    /// What the runtime has reported about a container.
+    pub(super) fn of(&self, id: &str) -> Option<SandboxedReading> {
+        self.readings.lock().get(id).copied()
     }
 
     /// Starts a round, unless one is under way or has just ended.

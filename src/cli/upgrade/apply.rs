@@ -87,7 +87,7 @@ impl UpgradeApplyArgs {
                     .wait_for_others(&self.fleet.connection, &one.host)?;
                 fleet.holds.iter_mut().try_for_each(HostLock::check)?;
                 one.login.run("upgrade", &step)?;
-                self.fleet.health.wait_after(&self.fleet.connection, one)
+                one.wait_after_restart(&self.fleet.health, &self.fleet.connection)
             };
 
             upgrade().map_err(|failure| {
@@ -246,7 +246,7 @@ pub(super) fn roll_back(flags: &FleetFlags, progress: &ProgressReporter) -> Resu
             if one.host.is_down {
                 Ok(())
             } else {
-                flags.health.wait_after(&flags.connection, one)
+                one.wait_after_restart(&flags.health, &flags.connection)
             }
         };
 

@@ -200,6 +200,18 @@ impl ReachedHost {
             .map(drop)
     }
 
+    /// Waits until the restarted host and the cluster work, and checks that the service has not ended meanwhile.
+    pub(super) fn wait_after_restart(
+        &self,
+        health: &HealthFlags,
+        connection: &ConnectionFlags,
+    ) -> Result<(), Failure> {
+        health.wait_until_settled(connection, &self.host)?;
+        self.login
+            .run("keep the service running on", &["verify"])
+            .map(drop)
+    }
+
     /// Saves the present program for a rollback. `level` is the feature level of the cluster.
     pub(super) fn keep(&self, release: &KontikiRelease, level: u32) -> Result<(), Failure> {
         // The first new server raises a lower level to that of the previous release, which is no commit.

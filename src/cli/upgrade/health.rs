@@ -9,7 +9,6 @@ use kontiki_backup::restore::{JOURNAL_LABEL, journal_name};
 use kontiki_host::upgrade::hosts::{self, UpgradeHost};
 use netproxy::views::{items, text};
 
-use super::fleet::ReachedHost;
 use crate::cli::member::ConnectionFlags;
 
 const SYSTEM_CONFIG_MAPS: &str = "/api/v1/namespaces/kube-system/configmaps";
@@ -63,17 +62,13 @@ impl HealthFlags {
     }
 
     /// Waits until a restarted host and the cluster work, and have done so for a while.
-    pub(super) fn wait_after(&self, connection: &ConnectionFlags, one: &ReachedHost) -> Result<(), Failure> {
-        let what = format!(
-            "the cluster is not healthy after the restart of {}",
-            one.host.label()
-        );
-
-        self.wait(&what, self.settle, async || fault(connection, &one.host).await)?;
-
-        one.login
-            .run("keep the service running on", &["verify"])
-            .map(drop)
+    pub(super) fn wait_until_settled(
+        &self,
+        connection: &ConnectionFlags,
+        host: &UpgradeHost,
+    ) -> Result<(), Failure> {
+        let what = format!("the cluster is not healthy after the restart of {}", host.label());
+        self.wait(&what, self.settle, async || fault(connection, host).await)
     }
 
     fn wait(

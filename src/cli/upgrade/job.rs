@@ -106,7 +106,7 @@ impl UpgradeJob<'_> {
         };
 
         if one.has_upgraded_to(release) {
-            self.health.wait_after(&self.connection, &one)?;
+            one.wait_after_restart(self.health, &self.connection)?;
         } else if !was_installed_with(&one, release, program)? {
             self.prepare(&turn, &one, release)?;
             self.switch(&turn, &one)?;
@@ -198,7 +198,7 @@ impl UpgradeJob<'_> {
         let result = one
             .login
             .run("upgrade", &["switch", "new", "previous"])
-            .and_then(|_| self.health.wait_after(&self.connection, one));
+            .and_then(|_| one.wait_after_restart(self.health, &self.connection));
 
         if let Err(failure) = result {
             let step = ["record_failure", &turn.attempt, &failure.summary()];

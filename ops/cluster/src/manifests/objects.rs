@@ -20,7 +20,7 @@ const MANAGER: &str = "kontiki-manifests";
 /// The reason why an object cannot be applied or deleted. The caller names the object.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ObjectError {
-    #[error("the cluster has no such kind in {api_version}; is its definition missing?")]
+    #[error("{} {api_version}; is its definition missing?", plan::NO_SUCH_KIND)]
     UnknownKind { api_version: String },
     #[error("its apiVersion is invalid")]
     InvalidApiVersion,

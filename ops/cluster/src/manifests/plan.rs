@@ -13,9 +13,10 @@ use json_tree::{Value, json};
 use netproxy::views::{UntypedObject, text};
 use serde::{Deserialize, Serialize};
 
-use super::objects::ObjectError;
 use super::{ADD_HELM_CONTROLLER, HELM_GROUP};
 
+/// The beginning of the problem of an object whose definition is missing. Its API version follows.
+pub(super) const NO_SUCH_KIND: &str = "the cluster has no such kind in";
 /// The namespace and the label of the ConfigMaps with the records.
 pub(super) const NAMESPACE: &str = "kube-system";
 pub(super) const LABEL: &str = "kontiki.local/manifest";
@@ -499,11 +500,7 @@ pub(super) fn checksum(bytes: &[u8]) -> String {
 
 /// A record has only the text of a problem.
 fn fix_of(problem: &str) -> &'static str {
-    let without_helm = ObjectError::UnknownKind {
-        api_version: format!("{HELM_GROUP}/v1"),
-    };
-
-    if problem.ends_with(&without_helm.to_string()) {
+    if problem.contains(&format!("{NO_SUCH_KIND} {HELM_GROUP}/")) {
         ADD_HELM_CONTROLLER
     } else {
         "correct the file or the cause; it is tried again by itself"

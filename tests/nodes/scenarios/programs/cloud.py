@@ -79,7 +79,9 @@ def write(path: list[str], given: Record) -> Record | None:
 def act(balancer: Record, action: str, given: Record) -> Record | None:
     match action:
         case "add_target":
-            balancer["targets"].append(given)
+            # The manager's workers for nodes and for Services may both add one, and a server is a target only once.
+            if all(target["server"] != given["server"] for target in balancer["targets"]):
+                balancer["targets"].append(given)
         case "remove_target":
             balancer["targets"] = [target for target in balancer["targets"] if target["server"] != given["server"]]
         case "add_service":
