@@ -272,6 +272,11 @@ async fn old_apis(api: &UserClient, facts: &mut UpgradeFacts) -> Result<(), Fail
             };
 
             for metadata in items(&page["items"]).iter().map(|object| &object["metadata"]) {
+                // The servers themselves write the Endpoints of the built-in DNS.
+                if metadata["labels"]["service.kubernetes.io/service-proxy-name"] == "kontiki-dns" {
+                    continue;
+                }
+
                 let entries = items(&metadata["managedFields"])
                     .iter()
                     .filter(|entry| !OWN_MANAGERS.contains(&text(&entry["manager"])));

@@ -380,7 +380,12 @@ impl<'a> CopyPlan<'a> {
             .as_str()
             .unwrap_or_default();
 
+        // The leader writes the endpoint of the built-in DNS again.
+        let is_own_dns = (&*key.namespace, &*key.name) == ("kube-system", "kube-dns")
+            && labels["service.kubernetes.io/service-proxy-name"] == "kontiki-dns";
+
         if manager == "endpointslicemirroring-controller.k8s.io"
+            || is_own_dns
             || (&*key.namespace, &*key.name) == ("default", "kubernetes")
         {
             return CopyDecision::LeftOut;
