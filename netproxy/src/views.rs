@@ -221,11 +221,16 @@ impl From<UntypedObject> for Node {
 
         let is_used = is_ready && !metadata.labels.contains_key(EXCLUDED_FROM_BALANCERS);
 
-        let internal = host_addresses(&status).filter(|_| is_used);
+        let mut internal = Vec::new();
+
+        if is_used {
+            internal.extend(host_addresses(&status));
+        }
 
         Self {
             metadata,
             addresses: internal
+                .into_iter()
                 .filter_map(|found| text(&found["address"]).parse().ok())
                 .collect(),
         }

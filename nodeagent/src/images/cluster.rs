@@ -196,7 +196,8 @@ impl EnsureImageRequest<'_> {
 
     /// Lets other nodes get an image that this node has pulled before the cluster began to share.
     pub(super) fn announce(&self, image: &Image) {
-        if let (ImageOrigin::Shared, Some(peers)) = (&self.origin, &self.images.peers)
+        if matches!(self.origin, ImageOrigin::Shared)
+            && let Some(peers) = &self.images.peers
             && self.images.runtime_name == containerd::NAME
         {
             peers.announce_later(self.pod_image(), &self.full, image);

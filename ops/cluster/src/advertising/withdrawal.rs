@@ -21,9 +21,11 @@ const NODES_PAUSE: Duration = Duration::from_secs(2);
 impl EndpointAdvertiser {
     /// Returns when the nodes send no further connections to this server, or when that cannot be arranged.
     pub async fn withdraw(&self, client: &Client) {
-        let has_nodes = self.store.view().count("nodes", None) > 0;
+        if self.store.view().count("nodes", None) == 0 {
+            return;
+        }
 
-        let Some(own) = self.store.own_member().filter(|_| has_nodes) else {
+        let Some(own) = self.store.own_member() else {
             return;
         };
 
