@@ -8,6 +8,7 @@ mod instructions;
 mod kinds;
 mod lists;
 mod network;
+mod replicated;
 mod reset;
 mod scheduler;
 mod slices;
@@ -89,6 +90,11 @@ pub async fn run(options: &BenchArgs, table: &mut ResultTable) -> anyhow::Result
         })
         .await;
 
+        case(table, options, &replicated::CASES, async |table| {
+            replicated::of_kontiki(options, table).await
+        })
+        .await;
+
         scheduler::run(options, None, table).await;
 
         for volume in volumes::VOLUMES {
@@ -111,17 +117,18 @@ pub async fn run(options: &BenchArgs, table: &mut ResultTable) -> anyhow::Result
 /// cases.
 pub async fn run_upstream(options: &BenchArgs, binaries: &Path) -> anyhow::Result<ResultTable> {
     let mut table = ResultTable::silent();
+
+    case(&mut table, options, &replicated::CASES, async |table| {
+        replicated::of_upstream(binaries, options, table).await
+    })
+    .await;
+
     scheduler::run(options, Some(binaries), &mut table).await;
     let upstream = tests::upstream::UpstreamControlPlane::start(binaries)?;
     table.value("dev_ready", upstream.ready_after.as_secs_f64(), "s");
 
-    let subject = ServerUnderTest {
-        target: LoadTarget::new(&kubeconfig::read(&upstream.kubeconfig)?)?,
-        pids: upstream.serving(),
-        quick: options.quick,
-        turn: options.turn.clone(),
-        _process: None,
-    };
+    let target = LoadTarget::new(&kubeconfig::read(&upstream.kubeconfig)?)?;
+    let subject = ServerUnderTest::running(target, upstream.serving(), options);
 
     case(&mut table, options, &["idle_rss", "idle_cpu"], async |table| {
         idle::idle(&subject, table).await
@@ -251,15 +258,18 @@ impl ServerUnderTest {
         };
 
         let target = LoadTarget::new(&kubeconfig::read(path)?)?;
-        let pids = options.pids.clone();
+        Ok(Self::running(target, options.pids.clone(), options))
+    }
 
-        Ok(Self {
+    /// A server whose processes the caller owns.
+    fn running(target: LoadTarget, pids: Vec<u32>, options: &BenchArgs) -> Self {
+        Self {
             target,
             pids,
             quick: options.quick,
             turn: options.turn.clone(),
             _process: None,
-        })
+        }
     }
 
     fn of(process: KontikiProcess, options: &BenchArgs) -> anyhow::Result<Self> {

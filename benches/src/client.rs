@@ -1,6 +1,7 @@
 //! A minimal client: one TLS connection, bodies that are already encoded, and answers that are read but not
 //! decoded. The CPU time of the client is not part of the results.
 
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context as _, bail};
@@ -12,6 +13,7 @@ use hyper::client::conn::{http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use tests::hosts::Hosts;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
@@ -78,6 +80,8 @@ pub struct LoadTarget {
     token: Option<HeaderValue>,
     /// The administrator that the requests impersonate.
     impersonated: Option<&'static str>,
+    /// The network namespace of the clients, if it is not that of this process.
+    network: Option<PathBuf>,
 }
 
 impl LoadTarget {
@@ -129,7 +133,25 @@ impl LoadTarget {
             name: ServerName::try_from(host)?,
             token,
             impersonated: None,
+            network: None,
         })
+    }
+
+    /// The server of a kubeconfig, without its credentials.
+    pub fn anonymous(access: KubeconfigAccess) -> anyhow::Result<Self> {
+        Self::new(&KubeconfigAccess {
+            client: None,
+            token: None,
+            ..access
+        })
+    }
+
+    /// The same server, for clients in a network namespace.
+    pub fn through(self, network: &Path) -> Self {
+        Self {
+            network: Some(network.to_owned()),
+            ..self
+        }
     }
 
     /// The same server with another token.
@@ -141,10 +163,12 @@ impl LoadTarget {
     }
 
     async fn dial(&self, config: Arc<rustls::ClientConfig>) -> anyhow::Result<TlsStream<TcpStream>> {
-        let tcp = TcpStream::connect(&self.address)
-            .await
-            .with_context(|| format!("connecting to {}", self.address))?;
+        let connected = match &self.network {
+            Some(network) => Hosts::connect_through(network, &self.address).await,
+            None => TcpStream::connect(&self.address).await.map_err(Into::into),
+        };
 
+        let tcp = connected.with_context(|| format!("connecting to {}", self.address))?;
         tcp.set_nodelay(true)?;
 
         TlsConnector::from(config)

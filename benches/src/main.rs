@@ -14,6 +14,7 @@ mod objects;
 mod process;
 mod reference;
 mod scale;
+mod servers;
 mod table;
 mod turn;
 

@@ -1,5 +1,7 @@
 //! The objects of the load, as encoded bodies.
 
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
+
 use serde_json::{Value, json};
 
 /// The namespace of most objects of the load.
@@ -7,7 +9,7 @@ pub const NAMESPACE: &str = "bench";
 /// The namespace of the watched objects.
 pub const WATCHED_NAMESPACE: &str = "bench-watched";
 /// Size of the data of a ConfigMap.
-const CONFIG_MAP_BYTES: usize = 1024;
+pub const CONFIG_MAP_BYTES: usize = 1024;
 
 /// The path of a core resource in a namespace.
 pub fn collection(namespace: &str, resource: &str) -> String {
@@ -21,12 +23,35 @@ pub fn namespace(name: &str) -> Vec<u8> {
 /// A ConfigMap with 1 KiB of data. `round` makes versions differ.
 pub fn config_map(name: &str, round: usize) -> Vec<u8> {
     let filler = "x".repeat(CONFIG_MAP_BYTES - 8);
+    config_map_of(name, &format!("{round:08}{filler}"))
+}
 
+/// A ConfigMap with one value.
+pub fn config_map_of(name: &str, value: &str) -> Vec<u8> {
     encode(&json!({
         "apiVersion": "v1", "kind": "ConfigMap",
         "metadata": {"name": name, "labels": {"app": "bench"}},
-        "data": {"key": format!("{round:08}{filler}")},
+        "data": {"key": value},
     }))
+}
+
+/// Lines of a configuration file with pseudo-random values. Unlike a repeated letter, they compress only to about half.
+pub fn varied_text(bytes: usize) -> String {
+    let lines = (0..).map(|number: u64| {
+        let value = BuildHasherDefault::<DefaultHasher>::default().hash_one(number);
+        format!(
+            "service.{:x}.timeout_{}: {:x}\n",
+            value >> 44,
+            value % 7,
+            value as u32
+        )
+    });
+
+    lines
+        .flat_map(String::into_bytes)
+        .take(bytes)
+        .map(char::from)
+        .collect()
 }
 
 /// A pod for a scheduler that does not exist, so that only the load writes it. With its defaults and managedFields, it

@@ -1,10 +1,12 @@
-//! Three members of the store beside three of etcd: writes per second, and the CPU time of all members per write.
+//! Three members of the store beside three of etcd: writes per second, the CPU time of all members per write, and
+//! the time that 99 of 100 writes stay below.
 //!
 //! Each member is a process with its own directory. It syncs its log and reaches the others over TLS on loopback. The clients
 //! are tasks in the process of the leader, so neither side pays for a client protocol. Each replaces its own value.
 //!
 //! A member has the arguments `DIRECTORY OWN_ADDRESS ADDRESS…` and prints `ready`. To each line `CLIENTS MILLISECONDS BYTES`
-//! it answers with the number of writes, which is 0 on a follower. `etcd-member` is the program of `benches/peers/etcd`.
+//! it answers with the number of writes and the 99th percentile of their times in µs, which are 0 on a follower.
+//! `etcd-member` is the program of `benches/peers/etcd`.
 
 #![expect(clippy::print_stdout, reason = "the report is the output of this program")]
 
@@ -44,11 +46,11 @@ fn main() -> Result<()> {
     ];
 
     println!(
-        "{:>7}  {:<20} {:>9} {:>7} {:>13} {:>7}",
-        "clients", "store", "writes/s", "× etcd", "CPU µs/write", "× etcd"
+        "{:>7}  {:<20} {:>9} {:>7} {:>13} {:>7} {:>7}",
+        "clients", "store", "writes/s", "× etcd", "CPU µs/write", "× etcd", "p99 ms"
     );
 
-    for clients in [1, 64, 1000] {
+    for clients in [1, 256] {
         let mut results = sides.map(|_| Vec::new());
 
         for _ in 0..ROUNDS {
@@ -58,18 +60,28 @@ fn main() -> Result<()> {
         }
 
         let medians = results.map(|mut rounds| {
-            rounds.sort_by(|one, other| one.0.total_cmp(&other.0));
+            rounds.sort_by(|one, other| one.rate.total_cmp(&other.rate));
             rounds[ROUNDS / 2]
         });
 
-        for ((name, ..), (rate, cpu)) in sides.iter().zip(medians) {
-            let faster = rate / medians[0].0;
-            let dearer = cpu / medians[0].1;
-            println!("{clients:>7}  {name:<20} {rate:>9.0} {faster:>7.2} {cpu:>13.1} {dearer:>7.2}");
+        for ((name, ..), WriteCost { rate, cpu_us, p99_ms }) in sides.iter().zip(medians) {
+            let faster = rate / medians[0].rate;
+            let dearer = cpu_us / medians[0].cpu_us;
+            println!(
+                "{clients:>7}  {name:<20} {rate:>9.0} {faster:>7.2} {cpu_us:>13.1} {dearer:>7.2} {p99_ms:>7.2}"
+            );
         }
     }
 
     Ok(())
+}
+
+#[derive(Clone, Copy)]
+struct WriteCost {
+    /// Writes per second.
+    rate: f64,
+    cpu_us: f64,
+    p99_ms: f64,
 }
 
 struct BenchCluster {
@@ -127,29 +139,32 @@ impl BenchCluster {
             .collect()
     }
 
-    /// Writes per second, and microseconds of CPU time per write, after a warm-up.
-    fn measure(mut self, clients: usize) -> Result<(f64, f64)> {
+    fn measure(mut self, clients: usize) -> Result<WriteCost> {
         self.write(clients, WARM_UP)?;
         let began = Instant::now();
         let before = self.cpu_seconds()?;
-        let count = self.write(clients, PERIOD)?;
+        let (count, p99_us) = self.write(clients, PERIOD)?;
 
-        Ok((
-            count / began.elapsed().as_secs_f64(),
-            (self.cpu_seconds()? - before) * 1e6 / count,
-        ))
+        Ok(WriteCost {
+            rate: count / began.elapsed().as_secs_f64(),
+            cpu_us: (self.cpu_seconds()? - before) * 1e6 / count,
+            p99_ms: p99_us / 1e3,
+        })
     }
 
-    fn write(&mut self, clients: usize, period: Duration) -> Result<f64> {
+    /// Returns the leader's answer.
+    fn write(&mut self, clients: usize, period: Duration) -> Result<(f64, f64)> {
         for (child, _) in &mut self.members {
             let input = child.stdin.as_mut().expect("a piped input");
             writeln!(input, "{clients} {} {VALUE_BYTES}", period.as_millis())?;
         }
 
-        self.answers()?
-            .iter()
-            .map(|count| Ok(count.parse::<f64>()?))
-            .sum()
+        let answers = self.answers()?;
+        let of_leader = answers.iter().find(|answer| *answer != "0 0");
+        let (count, p99_us) = of_leader
+            .and_then(|answer| answer.split_once(' '))
+            .context("no member has written")?;
+        Ok((count.parse()?, p99_us.parse()?))
     }
 
     /// User and system time of all members. The kernel reports them in hundredths of a second.

@@ -83,13 +83,15 @@ pub fn run(arguments: &[String], has_history: bool) -> Result<()> {
             .map(|client| runtime.spawn(write(store.clone(), client, bytes, end)))
             .collect();
 
-        println!(
-            "{}",
-            tasks
-                .into_iter()
-                .map(|task| runtime.block_on(task)?)
-                .sum::<Result<u64>>()?
-        );
+        let mut times = Vec::new();
+
+        for task in tasks {
+            times.extend(runtime.block_on(task)??);
+        }
+
+        times.sort_unstable();
+        let p99 = times.get(times.len() * 99 / 100).copied().unwrap_or_default();
+        println!("{} {}", times.len(), p99.as_micros());
     }
 
     Ok(())
@@ -156,11 +158,14 @@ async fn start(dir: &Path, own: &str, addresses: &[String]) -> Result<Store> {
     Ok(store)
 }
 
-async fn write(store: Store, client: usize, bytes: usize, end: Instant) -> Result<u64> {
-    let mut count = 0;
+/// Returns the time of each write.
+async fn write(store: Store, client: usize, bytes: usize, end: Instant) -> Result<Vec<Duration>> {
+    let mut times = Vec::new();
     let object = object(client, bytes);
 
-    while Instant::now() < end {
+    while let began = Instant::now()
+        && began < end
+    {
         let time_us = i64::try_from(SystemTime::UNIX_EPOCH.elapsed()?.as_micros())?;
 
         let origin = WriteOrigin {
@@ -183,10 +188,10 @@ async fn write(store: Store, client: usize, bytes: usize, end: Instant) -> Resul
             })
             .await?;
 
-        count += 1;
+        times.push(began.elapsed());
     }
 
-    Ok(count)
+    Ok(times)
 }
 
 fn object(client: usize, bytes: usize) -> StoredObject {

@@ -28,6 +28,7 @@ pub struct UpstreamControlPlane {
     /// Time from the start of the API server until it was ready.
     pub ready_after: Duration,
     api: u16,
+    etcd_members: usize,
 }
 
 /// The folder of upstream's programs, if the variable `UPSTREAM` is set.
@@ -75,9 +76,24 @@ impl UpstreamControlPlane {
 
     /// Like [`Self::serve`], with further lines for the file of tokens and further flags of the API server.
     pub fn serve_with(binaries: &Path, tokens: &str, flags: &[String]) -> Result<Self> {
+        Self::serve_on(1, binaries, tokens, flags)
+    }
+
+    /// Like [`Self::serve`], with three members of etcd.
+    pub fn serve_replicated(binaries: &Path) -> Result<Self> {
+        Self::serve_on(3, binaries, "", &[])
+    }
+
+    fn serve_on(etcd_members: usize, binaries: &Path, tokens: &str, flags: &[String]) -> Result<Self> {
         let folder = tempfile::tempdir()?;
         let kubeconfig = folder.path().join("kubeconfig");
-        let [etcd, peer, api] = free_ports()?;
+        let ports = free_ports(2 * etcd_members + 1)?;
+        let api = ports[2 * etcd_members];
+        let urls: Vec<String> = ports
+            .iter()
+            .map(|port| format!("http://127.0.0.1:{port}"))
+            .collect();
+        let etcd = &urls[..etcd_members];
 
         let mut upstream = Self {
             parts: Vec::new(),
@@ -85,9 +101,10 @@ impl UpstreamControlPlane {
             kubeconfig,
             ready_after: Duration::ZERO,
             api,
+            etcd_members,
         };
 
-        upstream.start_etcd(binaries, etcd, peer)?;
+        upstream.start_etcd(binaries, etcd, &urls[etcd_members..2 * etcd_members])?;
         upstream.write_keys(tokens)?;
         let began = Instant::now();
         upstream.start_api(binaries, etcd, api, flags)?;
@@ -102,7 +119,11 @@ impl UpstreamControlPlane {
 
     /// The process ids of etcd and kube-apiserver.
     pub fn serving(&self) -> Vec<u32> {
-        self.parts.iter().take(2).map(Process::pid).collect()
+        self.parts
+            .iter()
+            .take(self.etcd_members + 1)
+            .map(Process::pid)
+            .collect()
     }
 
     /// The process ids of all components.
@@ -125,20 +146,30 @@ impl UpstreamControlPlane {
         Ok(())
     }
 
-    fn start_etcd(&mut self, binaries: &Path, client: u16, peer: u16) -> Result<()> {
-        let client = format!("http://127.0.0.1:{client}");
-        let peer = format!("http://127.0.0.1:{peer}");
+    /// Starts a member for each pair of URLs.
+    fn start_etcd(&mut self, binaries: &Path, clients: &[String], peers: &[String]) -> Result<()> {
+        let members: Vec<String> = (0..)
+            .zip(peers)
+            .map(|(index, peer)| format!("etcd-{index}={peer}"))
+            .collect();
 
-        let arguments = [
-            format!("--data-dir={}", self.path("etcd")),
-            format!("--listen-client-urls={client}"),
-            format!("--advertise-client-urls={client}"),
-            format!("--listen-peer-urls={peer}"),
-            format!("--initial-advertise-peer-urls={peer}"),
-            format!("--initial-cluster=default={peer}"),
-        ];
+        for (index, (client, peer)) in clients.iter().zip(peers).enumerate() {
+            let name = format!("etcd-{index}");
 
-        self.spawn(binaries, "etcd", &arguments)
+            let arguments = [
+                format!("--name={name}"),
+                format!("--data-dir={}", self.path(&name)),
+                format!("--listen-client-urls={client}"),
+                format!("--advertise-client-urls={client}"),
+                format!("--listen-peer-urls={peer}"),
+                format!("--initial-advertise-peer-urls={peer}"),
+                format!("--initial-cluster={}", members.join(",")),
+            ];
+
+            self.spawn(binaries, "etcd", &arguments)?;
+        }
+
+        Ok(())
     }
 
     fn write_keys(&self, tokens: &str) -> Result<()> {
@@ -177,9 +208,9 @@ impl UpstreamControlPlane {
         Ok(())
     }
 
-    fn start_api(&mut self, binaries: &Path, etcd: u16, port: u16, flags: &[String]) -> Result<()> {
+    fn start_api(&mut self, binaries: &Path, etcd: &[String], port: u16, flags: &[String]) -> Result<()> {
         let arguments = [
-            format!("--etcd-servers=http://127.0.0.1:{etcd}"),
+            format!("--etcd-servers={}", etcd.join(",")),
             format!("--secure-port={port}"),
             "--bind-address=127.0.0.1".to_owned(),
             // Without it, the machine would need a default route. It must not be a loopback address, and nothing connects to it.
@@ -272,20 +303,15 @@ impl UpstreamControlPlane {
     }
 }
 
-fn free_ports<const N: usize>() -> Result<[u16; N]> {
-    let listeners = (0..N)
+fn free_ports(count: usize) -> Result<Vec<u16>> {
+    let listeners = (0..count)
         .map(|_| TcpListener::bind("127.0.0.1:0"))
         .collect::<Result<Vec<_>, _>>()?;
 
-    let ports = listeners
+    listeners
         .iter()
-        .map(|listener| listener.local_addr().map(|address| address.port()));
-
-    let ports = ports.collect::<Result<Vec<_>, _>>()?;
-
-    ports
-        .try_into()
-        .map_err(|_| anyhow::anyhow!("as many ports as listeners"))
+        .map(|listener| Ok(listener.local_addr()?.port()))
+        .collect()
 }
 
 /// YAML with one field per line, so that simple parsers can read it.

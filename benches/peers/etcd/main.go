@@ -8,9 +8,9 @@ import (
 	"log"
 	"net/url"
 	"os"
+	"slices"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -44,26 +44,32 @@ func main() {
 		if etcd.Server.Leader() != etcd.Server.MemberID() {
 			clients = 0
 		}
-		fmt.Println(write(etcd.Server, clients, time.Duration(milliseconds)*time.Millisecond, make([]byte, size)))
+		times := write(etcd.Server, clients, time.Duration(milliseconds)*time.Millisecond, make([]byte, size))
+		var p99 time.Duration
+		if len(times) > 0 {
+			slices.Sort(times)
+			p99 = times[len(times)*99/100]
+		}
+		fmt.Println(len(times), p99.Microseconds())
 	}
 }
 
-// write lets each client replace its own key until the time has passed, and returns the number of writes.
-func write(server *etcdserver.EtcdServer, clients int, period time.Duration, value []byte) int64 {
-	var count atomic.Int64
+// write lets each client replace its own key until the time has passed, and returns the time of each write.
+func write(server *etcdserver.EtcdServer, clients int, period time.Duration, value []byte) []time.Duration {
+	times := make([][]time.Duration, clients)
 	var running sync.WaitGroup
 	end := time.Now().Add(period)
 	for client := range clients {
 		running.Go(func() {
 			key := fmt.Appendf(nil, "/registry/configmaps/default/client-%d", client)
-			for time.Now().Before(end) {
+			for began := time.Now(); began.Before(end); began = time.Now() {
 				if _, err := server.Put(context.Background(), &etcdserverpb.PutRequest{Key: key, Value: value}); err != nil {
 					log.Fatal(err)
 				}
-				count.Add(1)
+				times[client] = append(times[client], time.Since(began))
 			}
 		})
 	}
 	running.Wait()
-	return count.Load()
+	return slices.Concat(times...)
 }

@@ -1,31 +1,35 @@
-//! Measures the ingress proxy beside nginx as a proxy, and the DNS resolver, on a local cluster.
+//! Measures the ingress proxy beside nginx and Traefik, and the DNS resolver, on a local cluster.
 //!
-//! The clients, `wrk` and `h2load`, and the backend, another nginx, run outside the host. Both proxies run inside, keep their connections to
+//! The clients, `wrk` and `h2load`, and the backend, another nginx, run outside the host. All proxies run inside, keep their connections to
 //! the backend, set the same headers and log nothing.
 
 use std::fs::File;
 use std::net::UdpSocket;
 use std::path::Path;
-use std::process::{Child, Command};
+use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use nix::sched::{CloneFlags, setns};
 use serde_json::json;
 use tests::meter::{CpuMeter, MeterReading};
+use tests::process::Process;
 
 use super::start::{CLUSTER, StartedCluster, unfit};
 use crate::client::{EncodedRequest, LoadConnection, LoadTarget};
 use crate::table::ResultTable;
 use crate::{BenchArgs, kubeconfig};
 
-pub(super) const CASES: [&str; 11] = [
+pub(super) const CASES: [&str; 14] = [
     "ingress_request",
     "ingress_nginx",
+    "ingress_traefik",
     "ingress_tls",
     "ingress_tls_nginx",
+    "ingress_tls_traefik",
     "ingress_http2",
     "ingress_http2_nginx",
+    "ingress_http2_traefik",
     "ingress_10000_hosts",
     "ingress_10000_paths",
     "ingress_nginx_again",
@@ -39,6 +43,18 @@ const PROXY: &str = "upstream web { server 172.30.0.254:8000; keepalive 64; keep
     proxy_set_header Host $host; proxy_set_header X-Forwarded-Host $host; proxy_set_header X-Forwarded-Proto $scheme;
     proxy_set_header X-Forwarded-For $remote_addr; proxy_set_header X-Real-IP $remote_addr;
     proxy_set_header X-Forwarded-Port $server_port; } }";
+
+const TRAEFIK_ROUTES: &str = "
+http:
+  routers:
+    plain: {entryPoints: [plain], rule: 'Host(`shared.example`) && PathPrefix(`/p1`)', service: web}
+    secure: {entryPoints: [secure], rule: 'Host(`shared.example`) && PathPrefix(`/p1`)', service: web, tls: {}}
+  services:
+    web: {loadBalancer: {servers: [{url: 'http://172.30.0.254:8000'}]}}
+tls:
+  stores:
+    default: {defaultCertificate: {certFile: crt, keyFile: key}}
+";
 
 /// Connections of the HTTP client, and queries that the DNS client has open.
 const CLIENTS: u32 = 32;
@@ -62,7 +78,7 @@ pub(super) async fn run(options: &BenchArgs, table: &mut ResultTable) -> Result<
     let folder = cluster.data.path().join("kontiki").join(CLUSTER);
     let [outside, host] = ["", "-server-0"].map(|host| format!("/run/netns/kontiki-{CLUSTER}{host}"));
 
-    let _backend = Nginx::start(
+    let _backend = start_nginx(
         &outside,
         &folder.join("backend"),
         &format!("server {{ listen 8000; return 200 {}; }}", "x".repeat(1024)),
@@ -73,28 +89,31 @@ pub(super) async fn run(options: &BenchArgs, table: &mut ResultTable) -> Result<
         .await?;
 
     create_objects(&mut api, &folder).await?;
-    let nginx = Nginx::start(&host, &folder.join("proxy"), PROXY)?;
+    let nginx = start_nginx(&host, &folder.join("proxy"), PROXY)?;
+    let traefik = start_traefik(&host, &folder)?;
 
     let own = [std::fs::read_to_string(folder.join("server-0/kontiki.pid"))?
         .trim()
         .parse()?];
 
-    let other = [nginx.0.id()];
+    let of_nginx = [nginx.pid()];
+    let of_traefik = [traefik.pid()];
     let turns = if options.quick { 1 } else { 5 };
     create_ingresses(&mut api, 0..10).await?;
 
     let protocols = [
-        ("wrk", "http", [80, 8080]),
-        ("wrk", "https", [443, 8443]),
-        ("h2load", "https", [443, 8443]),
+        ("wrk", "http", [80, 8080, 8081]),
+        ("wrk", "https", [443, 8443, 8444]),
+        ("h2load", "https", [443, 8443, 8444]),
     ];
 
-    for (cases, (client, scheme, ports)) in CASES.chunks(2).zip(protocols) {
+    for (cases, (client, scheme, ports)) in CASES.chunks(3).zip(protocols) {
         let urls = ports.map(|port| format!("{scheme}://172.30.0.1:{port}/p1"));
 
         let sides = [
             (cases[0], &own, &*urls[0], SHARED_HOST),
-            (cases[1], &other, &*urls[1], SHARED_HOST),
+            (cases[1], &of_nginx, &*urls[1], SHARED_HOST),
+            (cases[2], &of_traefik, &*urls[2], SHARED_HOST),
         ];
 
         compare(table, (&outside, client), &sides, turns)?;
@@ -108,16 +127,16 @@ pub(super) async fn run(options: &BenchArgs, table: &mut ResultTable) -> Result<
     until_quiet(&own).await?;
 
     let sides = [
-        (CASES[6], &own, "http://172.30.0.1/p1", "h1.example"),
-        (CASES[7], &own, "http://172.30.0.1/p1", SHARED_HOST),
-        (CASES[8], &other, "http://172.30.0.1:8080/p1", SHARED_HOST),
+        (CASES[9], &own, "http://172.30.0.1/p1", "h1.example"),
+        (CASES[10], &own, "http://172.30.0.1/p1", SHARED_HOST),
+        (CASES[11], &of_nginx, "http://172.30.0.1:8080/p1", SHARED_HOST),
     ];
 
     compare(table, (&outside, "wrk"), &sides, turns)?;
 
     for (case, name) in [
-        (CASES[9], "web.default.svc.cluster.local"),
-        (CASES[10], "www.corp.example"),
+        (CASES[12], "web.default.svc.cluster.local"),
+        (CASES[13], "www.corp.example"),
     ] {
         let asked =
             std::thread::scope(|scope| scope.spawn(|| resolve(&host, &own, name, turns * 40_000)).join());
@@ -379,33 +398,39 @@ fn inside(network: &str, words: &str) -> Command {
     command
 }
 
-/// One process; killed when dropped.
-struct Nginx(Child);
+fn start_nginx(network: &str, file: &Path, servers: &str) -> Result<Process> {
+    let process = format!(
+        "daemon off; master_process off; pid {}.pid; events {{}}",
+        file.display()
+    );
 
-impl Nginx {
-    fn start(network: &str, file: &Path, servers: &str) -> Result<Self> {
-        let process = format!(
-            "daemon off; master_process off; pid {}.pid; events {{}}",
-            file.display()
-        );
+    // The default folders exist only if the package is installed.
+    let folders = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
+        .map(|name| format!("{name}_temp_path {}.{name};", file.display()))
+        .concat();
 
-        // The default folders exist only if the package is installed.
-        let folders = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
-            .map(|name| format!("{name}_temp_path {}.{name};", file.display()))
-            .concat();
+    std::fs::write(
+        file,
+        format!("{process} http {{ {folders} access_log off; keepalive_requests 10000000; {servers} }}"),
+    )?;
 
-        std::fs::write(
-            file,
-            format!("{process} http {{ {folders} access_log off; keepalive_requests 10000000; {servers} }}"),
-        )?;
-
-        Ok(Self(inside(network, "nginx -e stderr -c").arg(file).spawn()?))
-    }
+    Process::spawn(
+        inside(network, "nginx -e stderr -c").arg(file),
+        &file.with_extension("log"),
+    )
 }
 
-impl Drop for Nginx {
-    fn drop(&mut self) {
-        // It may have ended by itself.
-        let _ = self.0.kill().and_then(|()| self.0.wait());
-    }
+fn start_traefik(network: &str, folder: &Path) -> Result<Process> {
+    std::fs::write(folder.join("traefik-routes.yaml"), TRAEFIK_ROUTES)?;
+    let program = tests::cluster::cache()?.join("traefik/bin/traefik");
+    let mut command = tests::hosts::inside(Path::new(network), &program);
+
+    command.current_dir(folder).args([
+        "--global.checkNewVersion=false",
+        "--entryPoints.plain.address=:8081",
+        "--entryPoints.secure.address=:8444",
+        "--providers.file.filename=traefik-routes.yaml",
+    ]);
+
+    Process::spawn(&mut command, &folder.join("traefik.log"))
 }

@@ -3,7 +3,6 @@
 
 mod cluster;
 mod node;
-mod servers;
 mod tally;
 mod watch;
 mod workload;
@@ -20,11 +19,10 @@ use tests::hosts::Hosts;
 use tests::meter::{CpuMeter, mapped_mb, rss_mb};
 use tests::upstream::UpstreamControlPlane;
 
-use self::cluster::{ScaleLoad, SimulatedCluster, get, retry, until};
-use self::servers::ServerProcesses;
+use self::cluster::{ScaleLoad, SimulatedCluster, get, retry};
 use crate::client::{EncodedRequest, LoadTarget};
-use crate::kubeconfig::{self, KubeconfigAccess};
-use crate::objects;
+use crate::servers::ServerProcesses;
+use crate::{kubeconfig, objects};
 
 /// What the nodes cost without any pod, mostly by renewing their Leases. It is part of each other measurement.
 const IDLE: &str = "idle nodes: CPU-ms per second";
@@ -137,7 +135,9 @@ pub(crate) fn run(size: &ClusterSize, program: &Path, upstream: Option<&Path>) -
 
 fn of_upstream(binaries: &Path, load: ScaleLoad) -> Result<ScaleResults> {
     let upstream = UpstreamControlPlane::for_scale(binaries, &node::token_file(load.nodes))?;
-    let (admin, anonymous) = targets(kubeconfig::read(&upstream.kubeconfig)?)?;
+    let access = kubeconfig::read(&upstream.kubeconfig)?;
+    let admin = LoadTarget::new(&access)?;
+    let anonymous = LoadTarget::anonymous(access)?;
 
     runtime()?.block_on(async {
         let cluster = SimulatedCluster::start(admin, [anonymous].into(), load).await?;
@@ -169,19 +169,8 @@ fn of_upstream(binaries: &Path, load: ScaleLoad) -> Result<ScaleResults> {
 fn of_kontiki(program: &Path, count: usize, load: ScaleLoad) -> Result<ScaleResults> {
     let mut servers = ServerProcesses::new(program, count + 1, &node::token_file(load.nodes))?;
 
-    // A thread of its own, because it stays in the network of the clients.
-    let played = std::thread::scope(|scope| {
-        scope
-            .spawn(|| {
-                servers
-                    .enter()
-                    .and_then(|()| runtime()?.block_on(play(&mut servers, count, load)))
-            })
-            .join()
-    });
-
-    played
-        .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    runtime()?
+        .block_on(play(&mut servers, count, load))
         .with_context(|| {
             let logs = servers.logs();
             let lines: Vec<&str> = logs.lines().collect();
@@ -198,7 +187,7 @@ async fn play(servers: &mut ServerProcesses, count: usize, load: ScaleLoad) -> R
     let mut figures = ScaleResults::default();
 
     for host in 0..count {
-        start(servers, host).await?;
+        servers.start_ready(host).await?;
         anonymous.push(servers.targets(host)?.1);
     }
 
@@ -225,7 +214,7 @@ async fn play(servers: &mut ServerProcesses, count: usize, load: ScaleLoad) -> R
         let began = Instant::now();
 
         if count > 1 {
-            start(servers, count).await.map(|()| Some(began.elapsed()))
+            servers.start_ready(count).await.map(|()| Some(began.elapsed()))
         } else {
             Ok(None)
         }
@@ -253,15 +242,6 @@ async fn play(servers: &mut ServerProcesses, count: usize, load: ScaleLoad) -> R
     add_tally(&cluster, &mut figures);
     figures.add("lines in the logs", real(servers.logs().lines().count()));
     Ok(figures)
-}
-
-async fn start(servers: &mut ServerProcesses, host: usize) -> Result<()> {
-    servers.start(host)?;
-    until("the kubeconfig exists", true, || servers.targets(host).is_ok()).await?;
-
-    retry(&servers.targets(host)?.0, &EncodedRequest::get("/readyz"))
-        .await
-        .map(drop)
 }
 
 async fn measure(
@@ -396,18 +376,6 @@ fn add_tally(cluster: &SimulatedCluster, figures: &mut ScaleResults) {
     );
 
     figures.add("nodes marked as lost", real(cluster.tally.lost.load(Relaxed)));
-}
-
-/// A server with these credentials, and without any.
-fn targets(access: KubeconfigAccess) -> Result<(LoadTarget, LoadTarget)> {
-    Ok((
-        LoadTarget::new(&access)?,
-        LoadTarget::new(&KubeconfigAccess {
-            client: None,
-            token: None,
-            ..access
-        })?,
-    ))
 }
 
 /// One thread, so that the other cores belong to the servers.

@@ -1,4 +1,4 @@
-//! The servers of the scale test, each in a network namespace of its own, with the default settings.
+//! The servers of one cluster, each in a network namespace of its own, with the default settings.
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
@@ -6,15 +6,16 @@ use std::process::{Child, Stdio};
 use anyhow::{Context as _, Result};
 use tempfile::TempDir;
 use tests::hosts::Hosts;
+use tests::wait::Wait;
 
-use crate::client::LoadTarget;
-use crate::kubeconfig;
+use crate::client::{EncodedRequest, LoadTarget};
+use crate::kubeconfig::{self, KubeconfigAccess};
 
 /// The pod addresses, with a range for each of 16,384 nodes.
 const CLUSTER_CIDR: &str = "--cluster-cidr=10.128.0.0/10";
 
 /// Killed and deleted when dropped.
-pub(super) struct ServerProcesses {
+pub struct ServerProcesses {
     program: PathBuf,
     processes: Vec<Option<Child>>,
     hosts: Hosts,
@@ -23,7 +24,7 @@ pub(super) struct ServerProcesses {
 
 impl ServerProcesses {
     /// Prepares `count` servers, and a further host for their clients.
-    pub(super) fn new(program: &Path, count: usize, tokens: &str) -> Result<Self> {
+    pub fn new(program: &Path, count: usize, tokens: &str) -> Result<Self> {
         let folder = TempDir::new()?;
         std::fs::write(folder.path().join("tokens"), tokens)?;
         let processes = (0..count).map(|_| None).collect();
@@ -37,17 +38,20 @@ impl ServerProcesses {
         })
     }
 
-    /// Moves this thread, and those that it starts, to the host of the clients.
-    pub(super) fn enter(&self) -> Result<()> {
-        let namespace = std::fs::File::open(self.hosts.entrance(self.processes.len()))?;
+    /// Starts a server, and waits until it is ready.
+    pub async fn start_ready(&mut self, host: usize) -> Result<()> {
+        self.start(host)?;
 
-        Ok(nix::sched::setns(
-            namespace,
-            nix::sched::CloneFlags::CLONE_NEWNET,
-        )?)
+        Wait::MINUTE
+            .until("the server is ready", async || {
+                let mut connection = self.targets(host)?.0.connect().await?;
+                connection.send(&EncodedRequest::get("/readyz")).await?;
+                Ok(true)
+            })
+            .await
     }
 
-    pub(super) fn start(&mut self, host: usize) -> Result<()> {
+    pub fn start(&mut self, host: usize) -> Result<()> {
         let mut command = self.hosts.command(host, &self.program);
 
         command.args([
@@ -90,26 +94,26 @@ impl ServerProcesses {
         Ok(())
     }
 
-    pub(super) fn kill(&mut self, host: usize) -> Result<()> {
+    pub fn kill(&mut self, host: usize) -> Result<()> {
         let mut process = self.processes[host].take().context("the server does not run")?;
         process.kill()?;
         Ok(process.wait().map(drop)?)
     }
 
-    pub(super) fn pids(&self) -> Vec<u32> {
+    pub fn pids(&self) -> Vec<u32> {
         self.processes.iter().flatten().map(Child::id).collect()
     }
 
     /// A server with the administrator's credentials, and without any.
-    pub(super) fn targets(&self, host: usize) -> Result<(LoadTarget, LoadTarget)> {
-        super::targets(kubeconfig::KubeconfigAccess {
-            server: url(host),
-            ..kubeconfig::read(&self.path(0, "kubeconfig"))?
-        })
+    pub fn targets(&self, host: usize) -> Result<(LoadTarget, LoadTarget)> {
+        let admin = LoadTarget::new(&self.access(host)?)?;
+        let anonymous = LoadTarget::anonymous(self.access(host)?)?;
+        let clients = self.hosts.entrance(self.processes.len());
+        Ok((admin.through(&clients), anonymous.through(&clients)))
     }
 
     /// The size of the first server's data directory in MB.
-    pub(super) fn disk_mb(&self) -> Result<f64> {
+    pub fn disk_mb(&self) -> Result<f64> {
         let printed = std::process::Command::new("du")
             .args(["-s", "-B1000000"])
             .arg(self.path(0, "data"))
@@ -123,10 +127,17 @@ impl ServerProcesses {
     }
 
     /// The logs of all servers.
-    pub(super) fn logs(&self) -> String {
+    pub fn logs(&self) -> String {
         (0..self.processes.len())
             .filter_map(|host| std::fs::read_to_string(self.path(host, "log")).ok())
             .collect()
+    }
+
+    fn access(&self, host: usize) -> Result<KubeconfigAccess> {
+        Ok(KubeconfigAccess {
+            server: url(host),
+            ..kubeconfig::read(&self.path(0, "kubeconfig"))?
+        })
     }
 
     fn path(&self, host: usize, name: &str) -> PathBuf {
