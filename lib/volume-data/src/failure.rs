@@ -26,8 +26,6 @@ pub(crate) enum WorkerError {
     /// A call of the kernel or of a library has failed.
     #[error("cannot {operation}: {cause}")]
     Operation { operation: String, cause: String },
-    #[error("not all files of the volume were stored")]
-    Incomplete,
     #[error("the helper process crashed")]
     Crashed,
 }

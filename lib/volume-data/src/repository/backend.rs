@@ -13,10 +13,13 @@ use rustic_core::{
     BytesList, Credentials, ErrorKind, FileType, Id, KeyOptions, OpenStatus, ReadBackend, Repository,
     RepositoryBackends, RepositoryOptions, RusticError, RusticResult, WriteBackend,
 };
+use serde::Serialize;
 
+use super::cipher::RepositoryCipher;
+use super::packs::COMPRESSION;
 use crate::failure::{ErrorContext as _, Result, WorkerError};
 use crate::link::WorkerPipes;
-use crate::requests::{FILE_BYTES_MAX, RepositoryFileKind, RepositoryFileName, StorageOperation};
+use crate::requests::{FILE_BYTES_MAX, RepositoryFileKind, RepositoryFileName, StorageOperation, hash};
 use crate::volume_commands::{RepositoryKey, ResticSnapshot};
 
 /// The compressed directories and the index of about 200,000 files.
@@ -26,11 +29,10 @@ pub(super) struct RusticBackend {
     link: Arc<WorkerPipes>,
     number: usize,
     key: MasterKey,
+    pub cipher: RepositoryCipher,
     cache: Mutex<FileCache>,
     /// Blobs that are about to be read, by pack and offset.
     prefetched: Mutex<HashMap<(Id, u32), Bytes>>,
-    /// The snapshots that rustic has written, one or a few for each pass. Only [`Self::publish`] sends one to the server.
-    drafts: Mutex<Vec<(RepositoryFileName, Bytes)>>,
     /// The first error. rustic ignores some errors, and replaces others with their consequences.
     failure: Mutex<Option<WorkerError>>,
     hides_damaged_index: AtomicBool,
@@ -62,17 +64,13 @@ impl RusticBackend {
         Ok(Arc::new(Self {
             link: link.clone(),
             number,
+            cipher: RepositoryCipher::new(&master),
             key: master,
             cache: Mutex::default(),
             prefetched: Mutex::default(),
-            drafts: Mutex::default(),
             failure: Mutex::default(),
             hides_damaged_index: AtomicBool::new(false),
         }))
-    }
-
-    pub fn key(&self) -> &MasterKey {
-        &self.key
     }
 
     fn credentials(&self) -> Credentials {
@@ -171,10 +169,6 @@ impl RusticBackend {
         }
     }
 
-    pub fn has_failed(&self) -> bool {
-        self.failure.lock().is_some() || self.link.is_broken()
-    }
-
     pub fn files(&self, kind: RepositoryFileKind) -> Result<Vec<(Id, u32)>> {
         let operation = format!("list {} at the destination", kind.directory());
 
@@ -214,10 +208,6 @@ impl RusticBackend {
 
     /// Reads a file, and checks it against its name.
     pub fn whole(&self, name: RepositoryFileName) -> Result<Bytes> {
-        if let Some((_, content)) = self.drafts.lock().iter().find(|(draft, _)| *draft == name) {
-            return Ok(content.clone());
-        }
-
         if let Some(content) = self
             .cache
             .lock()
@@ -262,31 +252,18 @@ impl RusticBackend {
             .map(|()| self.cache.lock().insert(name, content))
     }
 
-    /// Keeps a changed snapshot as a draft, and gives it its id.
-    pub fn draft(self: &Arc<Self>, snapshot: SnapshotFile) -> Result<SnapshotFile> {
-        self.explain(
-            "write the snapshot",
-            self.open()?.save_snapshots(vec![snapshot.clone()]),
-        )?;
+    /// Writes an index file or a snapshot, and returns its id.
+    pub fn add_json(&self, kind: RepositoryFileKind, value: &impl Serialize) -> Result<Id> {
+        /// The first byte of a compressed file.
+        const COMPRESSED: u8 = 2;
+        let json = serde_json::to_vec(value).cannot("encode a file of the repository")?;
+        let compressed =
+            zstd::bulk::compress(&json, COMPRESSION).cannot("compress a file of the repository")?;
+        let sealed = self.cipher.seal(&[&[COMPRESSED], &compressed[..]].concat())?;
 
-        let id = self
-            .drafts
-            .lock()
-            .last()
-            .expect("rustic has just written it")
-            .0
-            .id;
-
-        Ok(SnapshotFile {
-            id: id.into(),
-            ..snapshot
-        })
-    }
-
-    /// Sends the last draft to the server.
-    pub fn publish(&self) -> Result<()> {
-        let (name, content) = self.drafts.lock().pop().expect("each pass writes a draft");
-        self.put(name, &[content])
+        let id = hash(&sealed);
+        self.add(RepositoryFileName { kind, id }, sealed.into())?;
+        Ok(id)
     }
 
     /// Reads a file without checking it. Only snapshots are cached if they are damaged, and these are checked at each use.
@@ -312,7 +289,7 @@ impl RusticBackend {
         Ok(content)
     }
 
-    fn put(&self, name: RepositoryFileName, content: &[Bytes]) -> Result<()> {
+    pub fn put(&self, name: RepositoryFileName, content: &[Bytes]) -> Result<()> {
         if content.iter().map(Bytes::len).sum::<usize>() > FILE_BYTES_MAX {
             return Err(WorkerError::Limit(
                 "a directory of the volume has too many entries for a backup; spread them over several"
@@ -421,11 +398,6 @@ impl WriteBackend for RusticBackend {
         content: BytesList,
     ) -> RusticResult<()> {
         let name = name(file_type, id);
-
-        if name.kind == RepositoryFileKind::Snapshot {
-            self.drafts.lock().push((name, content.slice().concat().into()));
-            return Ok(());
-        }
 
         // Another server may have created the repository meanwhile.
         if name.kind == RepositoryFileKind::Config && self.noted(self.exists())? {

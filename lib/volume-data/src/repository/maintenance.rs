@@ -19,7 +19,7 @@ use rustic_core::{
 
 use super::BLOB_BYTES;
 use super::backend::{RusticBackend, describe, one_line};
-use super::packs::{COMPRESSION, Packer, TREE_PACK_BYTES};
+use super::packs::{COMPRESSION, DATA_PACK_BYTES, TREE_PACK_BYTES};
 use super::repair::{damaged_content, repair_index};
 use super::trees::TreeCheck;
 use crate::failure::{ErrorContext as _, Result, WorkerError};
@@ -28,8 +28,6 @@ use crate::link::WorkerPipes;
 use crate::requests::{RepositoryFileKind, RepositoryFileName, StorageOperation, hash, id_of};
 use crate::volume_commands::{RepositoryKey, VolumeCommandOutcome};
 
-/// rustic holds up to eight packs in memory, and a server one for each stream.
-const DATA_PACK_BYTES: u32 = 8 << 20;
 /// The format requires an irreducible polynomial of degree 53. It would only choose the borders of blobs in backups made by restic.
 const POLYNOMIAL: u64 = 0x003D_A335_8B4D_C173;
 /// A backup that ends during each of this many prunes in a row is left to the next task.
@@ -88,7 +86,7 @@ fn prepare_configuration(backend: &Arc<RusticBackend>, key: &RepositoryKey) -> R
     };
 
     match backend.fetch(name)? {
-        Some(content) if Packer::new(backend, backend.key()).open(&content).is_some() => return Ok(()),
+        Some(content) if backend.cipher.open(&content).is_some() => return Ok(()),
         Some(_) if opens_a_snapshot(backend)? => backend.remove_file(name)?,
         Some(_) => return backend.open().map(drop),
         None if is_unused(backend)? || opens_a_snapshot(backend)? => {}
@@ -102,12 +100,11 @@ fn prepare_configuration(backend: &Arc<RusticBackend>, key: &RepositoryKey) -> R
 
 fn opens_a_snapshot(backend: &RusticBackend) -> Result<bool> {
     let kind = RepositoryFileKind::Snapshot;
-    let packer = Packer::new(backend, backend.key());
 
     for id in backend.ids(kind)? {
         let content = backend.fetch(RepositoryFileName { kind, id })?;
 
-        if content.is_some_and(|content| packer.open(&content).is_some()) {
+        if content.is_some_and(|content| backend.cipher.open(&content).is_some()) {
             return Ok(true);
         }
     }

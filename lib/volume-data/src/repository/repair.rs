@@ -19,12 +19,10 @@ use rustic_core::{Id, OpenStatus, Repository};
 use serde_json::{Value, json};
 
 use super::backend::RusticBackend;
-use super::packs::Packer;
-use crate::failure::{ErrorContext as _, Result, WorkerError};
+use super::packs::{self, INDEX_BLOBS_MAX, Packer};
+use crate::failure::{Result, WorkerError};
 use crate::requests::{RepositoryFileKind, RepositoryFileName};
 
-/// As many as rustic puts into one index file.
-const INDEX_BLOBS_MAX: usize = 50_000;
 /// The comparison is repeated if another server changes the index meanwhile.
 const ATTEMPTS_MAX: usize = 5;
 
@@ -43,7 +41,7 @@ struct IndexRepair<'a> {
     repository: &'a Repository<OpenStatus>,
     differences: IndexDifferences,
     /// Gets the intact blobs of damaged packs.
-    packer: Packer<'a>,
+    packer: Packer,
     /// The packs that the index no longer names.
     lost: BTreeSet<Id>,
     /// The files to remove at the end.
@@ -58,7 +56,7 @@ pub(super) fn repair_index(backend: &Arc<RusticBackend>, suspects: &BTreeSet<Id>
         backend,
         repository: &repository,
         differences: compare_unchanged(backend, &repository, suspects)?,
-        packer: Packer::new(backend, &repository.key()),
+        packer: Packer::new(backend)?,
         lost: BTreeSet::new(),
         outdated: Vec::new(),
     };
@@ -165,8 +163,7 @@ impl IndexRepair<'_> {
         index.packs.retain(|pack| !lost.contains(&*pack.id));
         index.packs_to_delete.retain(|pack| !lost.contains(&*pack.id));
 
-        let index = serde_json::to_value(&index).cannot("encode the index")?;
-        self.packer.add_index_file(&index)?;
+        self.backend.add_json(RepositoryFileKind::Index, &index)?;
 
         self.lost.append(&mut lost);
         self.outdated.push(index_name(id));
@@ -204,7 +201,8 @@ impl IndexRepair<'_> {
             let content = self.backend.fetch(name)?.filter(|content| name.fits(content));
 
             // A prune removes the others.
-            let Some(blobs) = content.and_then(|content| self.packer.blobs_in(&content)) else {
+            let Some(blobs) = content.and_then(|content| packs::blobs_in(&self.backend.cipher, &content))
+            else {
                 continue;
             };
 
@@ -212,23 +210,23 @@ impl IndexRepair<'_> {
             entries.push(json!({ "id": id, "blobs": blobs, "time": jiff::Timestamp::now() }));
 
             if blob_count >= INDEX_BLOBS_MAX {
-                self.packer.add_index_file(&json!({ "packs": entries }))?;
+                self.backend
+                    .add_json(RepositoryFileKind::Index, &json!({ "packs": entries }))?;
                 entries.clear();
                 blob_count = 0;
             }
         }
 
         if !entries.is_empty() {
-            self.packer.add_index_file(&json!({ "packs": entries }))?;
+            self.backend
+                .add_json(RepositoryFileKind::Index, &json!({ "packs": entries }))?;
         }
 
         Ok(())
     }
 
     fn finish(mut self) -> Result<Option<String>> {
-        if !self.packer.is_empty() {
-            self.packer.finish()?;
-        }
+        self.packer.finish()?;
 
         let damaged = self.differences.damaged_index_files.iter();
         self.outdated.extend(damaged.copied().map(index_name));

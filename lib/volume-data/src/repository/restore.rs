@@ -14,7 +14,7 @@ use rustic_core::{DataId, Id, IndexedFullStatus, Repository, TreeId};
 
 use super::backend::RusticBackend;
 use super::trees::TreeCheck;
-use super::{TOP, gaps, nodes};
+use super::{TOP, holes, nodes};
 use crate::failure::{ErrorContext as _, Result, WorkerError, quoted};
 use crate::link::WorkerPipes;
 use crate::requests::{RepositoryFileKind, RepositoryFileName, hash};
@@ -159,7 +159,7 @@ impl SnapshotRestorer<'_> {
             let location = indexed.location;
             let length = u64::from(indexed.data_length());
 
-            if gaps::is_hole(*id, length) {
+            if holes::is_hole(*id, length) {
                 self.link.advance(length);
             } else {
                 self.locations.push((

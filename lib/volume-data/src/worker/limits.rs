@@ -17,7 +17,7 @@ use crate::volume_commands::ControlMessage;
 const MEMORY_VARIABLE: &str = "KONTIKI_VOLUME_WORKER_MIB";
 /// Enough for the index of some million blobs, or a directory with half a million entries.
 const MEMORY_MIB_MAX: u64 = 1024;
-/// rustic starts several threads with their buffers for each processor that it may use.
+/// A prune starts several threads with their buffers for each processor that it may use.
 const PROCESSORS_MAX: usize = 4;
 const WATCH_INTERVAL: Duration = Duration::from_millis(100);
 
