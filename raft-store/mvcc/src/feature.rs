@@ -28,13 +28,19 @@ pub enum Feature {
     /// Upgrade from 0.5.0: the records of evidence in the history. That release would list them as deleted objects, and they would
     /// displace what it keeps for undeleting.
     Evidence,
+    /// Upgrade from 0.5.0: store format 5, whose history is compressed with zstd. That release would take it for damaged.
+    ZstdHistory,
 }
 
 impl Feature {
     /// The lowest level at which the feature may be used.
     pub const fn level(self) -> u32 {
         match self {
-            Self::UniformDefaults | Self::EncryptedBackups | Self::Revocations | Self::Evidence => 7,
+            Self::UniformDefaults
+            | Self::EncryptedBackups
+            | Self::Revocations
+            | Self::Evidence
+            | Self::ZstdHistory => 7,
         }
     }
 }

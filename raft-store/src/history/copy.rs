@@ -138,7 +138,7 @@ impl IncomingGeneration {
         }
 
         let records = self.checked(after, HistoryRecord::decode_all(page.changes)?)?;
-        generation.insert(&records)?;
+        generation.insert(&records, history.compression())?;
 
         let first_us = records
             .first()

@@ -2,13 +2,10 @@
 //! go by removing a whole generation.
 //!
 //! ```text
-//! c <first revision u64> <part u32>                     a part of a chunk of consecutive records
+//! c <first revision u64> <part u32>                     a part of a `chunk` of consecutive records
 //! t <time of its first record i64> <first revision u64> empty; finds the chunk of a time
 //! n, o                                                  the index of objects, see `index`
 //! ```
-//!
-//! A chunk is a zero byte followed by its records compressed with LZ4. In format 1, it is the records themselves, which never
-//! begin with zero.
 //!
 //! The file `extent` names the format and the revisions that the database has. It is replaced after the data is synced, and
 //! everything beyond it is ignored. There are no batches: sled holds a lock of the whole process during one, which the log
@@ -23,6 +20,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use mvcc::Revision;
 use parking_lot::Mutex;
 
+use super::chunk::{self, ChunkCompression};
 use super::index;
 use super::mark::RevisionTime;
 use super::record::{HistoryRecord, RecentChange, StorableChange, damaged};
@@ -36,11 +34,6 @@ const PART_BYTES: usize = 24 << 10;
 /// Whatever its limit, each of the 256 shards of sled's cache keeps the pages of its last 64 accesses. Closing the database
 /// frees them, which is done after this many bytes of pages may have been cached.
 const CACHED_BYTES_MAX: usize = 8 << 20;
-/// A chunk ends with the record that exceeds this size before compression.
-const CHUNK_BYTES: usize = 128 << 10;
-const COMPRESSED: u8 = 0;
-/// LZ4 cannot shrink data by more than this factor.
-const RATIO_MAX: usize = 255;
 const EXTENT: &str = "extent";
 
 /// The changes after `from`, up to and including `until`.
@@ -135,6 +128,7 @@ impl HistoryGeneration {
         known: Revision,
         records: &[RecentChange],
         extent: RevisionRange,
+        compression: ChunkCompression,
     ) -> io::Result<()> {
         let has_removed = remove_after(&*self.tree()?, known)?;
 
@@ -142,31 +136,34 @@ impl HistoryGeneration {
             return self.write_extent(extent);
         }
 
-        self.insert(records)?;
+        self.insert(records, compression)?;
         self.commit(extent)
     }
 
     /// Adds consecutive records. They count once [`Self::commit`] has included them in the extent.
-    pub(super) fn insert(&self, records: &[impl StorableChange]) -> io::Result<()> {
+    pub(super) fn insert(
+        &self,
+        records: &[impl StorableChange],
+        compression: ChunkCompression,
+    ) -> io::Result<()> {
         debug_assert!(
             records.is_sorted_by(|a, b| a.revision_and_time().0 < b.revision_and_time().0),
             "a chunk is searched by revision"
         );
 
         let tree = self.tree()?;
-        let mut chunk = Vec::with_capacity(2 * CHUNK_BYTES);
+        let mut chunk = Vec::new();
         let mut first = 0;
-        let mut compressed = Vec::new();
         let mut index = index::IndexAdditions::default();
 
         for (at, record) in records.iter().enumerate() {
             record.encode(&mut chunk);
             index.add(record.key(), record.revision_and_time().0);
 
-            if chunk.len() >= CHUNK_BYTES || at + 1 == records.len() {
+            if chunk::is_full(at + 1 - first, chunk.len()) || at + 1 == records.len() {
                 let (revision, time_us) = records[first].revision_and_time();
 
-                for (part, bytes) in (0_u32..).zip(compress(&chunk, &mut compressed).chunks(PART_BYTES)) {
+                for (part, bytes) in (0_u32..).zip(compression.compress(&chunk)?.chunks(PART_BYTES)) {
                     tree.insert(numbered(b'c', revision.0, &part.to_be_bytes()), bytes)?;
                     self.cached_bytes.fetch_add(bytes.len(), Ordering::Relaxed);
                 }
@@ -236,7 +233,7 @@ impl HistoryGeneration {
             chunk.extend_from_slice(&part?);
         }
 
-        HistoryRecord::decode_all(decompress(chunk)?.into())
+        HistoryRecord::decode_all(chunk::decompress(chunk)?.into())
     }
 
     /// The first revision of each chunk, oldest first.
@@ -318,45 +315,6 @@ impl HistoryGeneration {
     fn handle(&self) -> parking_lot::MutexGuard<'_, DatabaseHandle> {
         self.handle.lock()
     }
-}
-
-/// Compresses into a buffer that is used for one chunk after the other.
-pub(super) fn compress<'a>(records: &[u8], buffer: &'a mut Vec<u8>) -> &'a [u8] {
-    const HEAD: usize = 5;
-
-    buffer.resize(
-        buffer
-            .len()
-            .max(HEAD + lz4_flex::block::get_maximum_output_size(records.len())),
-        0,
-    );
-
-    buffer[0] = COMPRESSED;
-
-    buffer[1..HEAD].copy_from_slice(
-        &u32::try_from(records.len())
-            .expect("a chunk is small")
-            .to_le_bytes(),
-    );
-
-    let bytes =
-        lz4_flex::block::compress_into(records, &mut buffer[HEAD..]).expect("it has the maximum size");
-
-    &buffer[..HEAD + bytes]
-}
-
-pub(super) fn decompress(chunk: Vec<u8>) -> io::Result<Vec<u8>> {
-    let [COMPRESSED, block @ ..] = &chunk[..] else {
-        return Ok(chunk);
-    };
-
-    let (bytes, block) = lz4_flex::block::uncompressed_size(block).map_err(damaged)?;
-
-    if bytes > block.len() * RATIO_MAX {
-        return Err(damaged("a chunk has an impossible size"));
-    }
-
-    lz4_flex::block::decompress(block, bytes).map_err(damaged)
 }
 
 /// Removes the chunks that an interrupted write has left. Its entries in the index stay true, because the same changes follow.

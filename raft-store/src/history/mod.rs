@@ -13,6 +13,7 @@
 
 mod aging;
 mod bridge;
+mod chunk;
 mod copy;
 mod evidence;
 mod generation;
@@ -42,6 +43,7 @@ use crate::machine::PublishedState;
 use crate::volume::MountedFileSystem;
 use aging::DateOffsets;
 pub(crate) use bridge::HistoryBridge;
+use chunk::ChunkCompression;
 pub(crate) use copy::{IncomingGeneration, PageOutcome};
 pub use evidence::{EvidencePlace, evidence_operations};
 use generation::{HistoryGeneration, RevisionRange};
@@ -470,7 +472,7 @@ impl History {
             }
         };
 
-        let appended = generation.append(from.revision, &records, extent);
+        let appended = generation.append(from.revision, &records, extent, self.compression());
         let mut inventory = self.inventory();
 
         // The history may have begun again meanwhile.
@@ -499,6 +501,10 @@ impl History {
     /// The free space for the folder of the history. If it is unknown, a write will show whether there is enough.
     fn free_bytes(&self, dir: &Path) -> u64 {
         (self.measure)(dir.parent().unwrap_or(dir)).unwrap_or(u64::MAX)
+    }
+
+    fn compression(&self) -> ChunkCompression {
+        ChunkCompression::of(&self.shared.state())
     }
 
     fn now_us(&self) -> i64 {

@@ -342,6 +342,7 @@ impl History {
         let offsets = self.offsets();
 
         KeptLimits {
+            compression: self.compression(),
             bytes_max,
             added_bytes_max,
             expired_us: offsets.reached_us(retention.age),

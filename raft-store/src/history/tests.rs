@@ -8,6 +8,7 @@ mod undeleting;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use mvcc::feature::{FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN};
 use mvcc::{Command, CommandBody, Key, ProposalId, Term, Transaction, View, WriteOperation, WriteOrigin};
 
 use super::*;
@@ -49,6 +50,10 @@ struct Rig {
 
 impl Rig {
     fn new(retention: HistoryRetention) -> Self {
+        Self::at_level(FEATURE_LEVEL_MAX, retention)
+    }
+
+    fn at_level(level: u32, retention: HistoryRetention) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let machine = StateMachine::new(StoreState::default(), HashSeed(0));
         let clock = Arc::<Seconds>::default();
@@ -61,14 +66,21 @@ impl Rig {
 
         history.retain(retention);
 
-        Self {
+        let mut rig = Self {
             dir,
             machine,
             clock,
             history: Arc::new(history),
             retention,
             states: Vec::new(),
-        }
+        };
+
+        rig.raise(level);
+        rig
+    }
+
+    fn raise(&mut self, level: u32) {
+        self.apply(CommandBody::RaiseFeatureLevel { level, membership: 0 });
     }
 
     fn restart(&mut self) {
@@ -201,6 +213,36 @@ fn similar_versions_take_little_space() {
         "{} bytes for 16 MiB of versions",
         rig.history.bytes()
     );
+}
+
+#[test]
+fn versions_of_a_large_object_share_their_space_once_the_level_allows_it() {
+    let retention = HistoryRetention {
+        age: DAY,
+        bytes: 1 << 30,
+    };
+    let mut rig = Rig::at_level(FEATURE_LEVEL_MIN, retention);
+    let content = noise(1, 180_000);
+
+    let bytes_of_versions = |rig: &mut Rig| {
+        let before = rig.history.bytes();
+        (0..24).for_each(|round| rig.put("a", &format!("{round}{content}")));
+        rig.history.write();
+        rig.compact();
+        rig.history.bytes() - before
+    };
+
+    // The previous release could not read anything smaller.
+    let with_lz4 = bytes_of_versions(&mut rig);
+    assert!(with_lz4 > 23 * 180_000, "{with_lz4}");
+
+    rig.raise(FEATURE_LEVEL_MAX);
+    rig.restart();
+    bytes_of_versions(&mut rig);
+    assert_eq!(rig.check(), 48);
+
+    let with_zstd = bytes_of_versions(&mut Rig::new(retention));
+    assert!(with_zstd < 6 * 180_000, "{with_zstd}");
 }
 
 #[test]

@@ -5,8 +5,8 @@
 //! keys were created for this purpose. `N.objects.jsonl.gz` contains the objects as `kubectl get -o json` showed them,
 //! one in each line. A field may be added by a later version, but none may change or disappear.
 //!
-//! `1-history` has the history on disk without compression, `2-history` has it with an index value for each object, and
-//! `3-history` has it in format 3. Each has seven versions of one ConfigMap. Builds for amd64 have written all of them.
+//! `1-history` has the history on disk without compression, `2-history` has it with an index value for each object,
+//! `3-history` and `4-history` have it with LZ4, and `5-history` with zstd. Each has seven versions of one ConfigMap. Builds for amd64 have written all of them.
 //!
 //! `3-snapshot` has a snapshot with whole objects and SHA-256, and `4-snapshot` has one with edits and XXH3. Each has similar
 //! ConfigMaps, some of which the log changes after the snapshot.
@@ -40,6 +40,9 @@ const RECONCILED: [&str; 3] = ["DaemonSet", "HorizontalPodAutoscaler", "Stateful
 
 /// An object that the servers keep up to date. Later versions add to it.
 const MAINTAINED: (&str, &str) = ("kube-system", "extension-apiserver-authentication");
+
+/// The data of clusters that were founded with the present feature level and defaults. The others need an upgrade.
+const OF_LEVEL_7: [&str; 2] = ["4-history.tar.gz", "5-history.tar.gz"];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_format_can_be_opened() {
@@ -84,6 +87,15 @@ async fn the_history_of_format_2_is_read_and_continued() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_history_of_format_3_is_read_and_continued() -> Result<()> {
     history_is_continued("3-history.tar.gz", [247, 246, 237, 236, 235, 234, 232]).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_histories_of_formats_4_and_5_are_read_and_continued() -> Result<()> {
+    for archive in OF_LEVEL_7 {
+        history_is_continued(archive, [254, 253, 252, 251, 250, 249, 248]).await?;
+    }
+
+    Ok(())
 }
 
 async fn history_is_continued(archive: &str, recorded: [u64; 7]) -> Result<()> {
@@ -149,6 +161,10 @@ async fn opens(archive: &Path) -> Result<usize> {
     let compared = compare_all(&server, &recorded)
         .await
         .with_context(|| server.log())?;
+
+    if OF_LEVEL_7.iter().any(|name| archive.ends_with(name)) {
+        return Ok(compared);
+    }
 
     excludes_its_release(&server)
         .await

@@ -1,7 +1,7 @@
 //! The files of one kind of kept changes: a data file of blocks, and its [`KeptTable`]. Blocks are appended. When some are removed, the
 //! others are copied into a new data file, so a reader can go on with the file that it has.
 //!
-//! A block is compressed as a chunk of a generation is. It has the number of its changes, for each change the distance to the
+//! A block is a [`chunk`]. It has the number of its changes, for each change the distance to the
 //! revision before its transaction, and then the changes.
 
 use std::collections::BTreeMap;
@@ -18,15 +18,13 @@ use prost::encoding::{decode_varint, encode_varint};
 use super::kind::KeptKind;
 use super::shares::{ChangeGroup, GroupShare, NamespaceShares, group};
 use super::table::{KeptBlock, KeptTable, name_hash};
-use crate::history::generation::{compress, decompress};
+use crate::history::chunk::{self, ChunkCompression};
 use crate::history::mark::RevisionTime;
 use crate::history::record::{HistoryRecord, StorableChange as _, damaged};
 use crate::space;
 use crate::volume::{FILE_MODE, MountedFileSystem};
 
 pub(super) const TABLE: &str = "table";
-/// A block ends with the change that exceeds this size before compression.
-const BLOCK_BYTES: usize = 128 << 10;
 /// All unfinished blocks are written when they have this size together.
 const UNFINISHED_BYTES_MAX: usize = 8 << 20;
 
@@ -42,6 +40,7 @@ pub(in crate::history) struct KeptChanges {
 /// The limits of the kept changes.
 #[derive(Clone, Copy)]
 pub(in crate::history) struct KeptLimits {
+    pub(in crate::history) compression: ChunkCompression,
     pub(in crate::history) bytes_max: u64,
     /// A group that adds more than this at once loses all, because it would only be written to be removed again.
     pub(in crate::history) added_bytes_max: u64,
@@ -61,7 +60,6 @@ pub(in crate::history) struct KeptDraft {
     limits: KeptLimits,
     /// The size of the blocks that each group has added.
     added: BTreeMap<ChangeGroup, u64>,
-    compressed: Vec<u8>,
 }
 
 #[derive(Default)]
@@ -234,7 +232,7 @@ impl KeptChanges {
             return Err(damaged("a block of older changes has a wrong checksum"));
         }
 
-        let mut rest = Bytes::from(decompress(stored)?);
+        let mut rest = Bytes::from(chunk::decompress(stored)?);
         let count = decode_varint(&mut rest).map_err(damaged)?;
         let distances: Result<Vec<u64>, _> = (0..count).map(|_| decode_varint(&mut rest)).collect();
         let mut records = HistoryRecord::decode_all(rest)?;
@@ -297,7 +295,6 @@ impl KeptDraft {
         };
 
         let unfinished = BTreeMap::new();
-        let compressed = Vec::new();
 
         Ok(Self {
             folder: folder.to_owned(),
@@ -307,7 +304,6 @@ impl KeptDraft {
             unfinished_bytes: 0,
             limits,
             added: BTreeMap::new(),
-            compressed,
         })
     }
 
@@ -336,7 +332,7 @@ impl KeptDraft {
         block.last = record.mark();
         self.unfinished_bytes += block.records.len() - had;
 
-        if block.records.len() >= BLOCK_BYTES {
+        if chunk::is_full(block.names.len(), block.records.len()) {
             self.finish(group)?;
         }
 
@@ -446,10 +442,13 @@ impl KeptDraft {
         self.unfinished_bytes -= records.len();
         let mut count = Vec::new();
         encode_varint(names.len() as u64, &mut count);
-        let bytes = compress(&[count, distances, records].concat(), &mut self.compressed);
+        let bytes = self
+            .limits
+            .compression
+            .compress(&[count, distances, records].concat())?;
         let offset = self.table.length;
         let length = u32::try_from(bytes.len()).expect("a block is small");
-        self.data.write_all_at(bytes, offset)?;
+        self.data.write_all_at(&bytes, offset)?;
         self.table.length += u64::from(length);
         *self.added.entry(group.clone()).or_default() += u64::from(length);
         names.sort_unstable();
@@ -458,7 +457,7 @@ impl KeptDraft {
         let block = KeptBlock {
             offset,
             length,
-            checksum: crc32fast::hash(bytes),
+            checksum: crc32fast::hash(&bytes),
             last,
             names: names.into(),
         };
