@@ -479,6 +479,10 @@ impl Topic {
         log.revisions.get(index).copied()
     }
 
+    pub(crate) fn watchers(&self) -> usize {
+        lock(&self.log).watchers
+    }
+
     /// Whether a watcher at a position has lost revisions, or the topic has ended.
     pub(crate) fn broken(&self, position: u64) -> bool {
         let log = lock(&self.log);

@@ -90,12 +90,26 @@ impl StoreWatcher {
                 return Ok(changes);
             }
 
-            // Created before the check, so that a change in between wakes this task.
-            let changed = self.subscription.topic.changed.notified();
+            self.changed().await;
+        }
+    }
 
-            if self.is_drained() {
-                changed.await;
-            }
+    /// Waits until [`StoreWatcher::try_next`] may have a change or an end.
+    pub async fn changed(&self) {
+        // Created before the check, so that a change in between wakes this task.
+        let changed = self.subscription.topic.changed.notified();
+
+        if self.is_drained() {
+            changed.await;
+        }
+    }
+
+    /// The number of watchers that the next change wakes together with this one, itself included; none while it is behind.
+    pub fn woken_together(&self) -> usize {
+        if self.is_drained() {
+            self.subscription.topic.watchers()
+        } else {
+            0
         }
     }
 

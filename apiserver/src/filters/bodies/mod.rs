@@ -24,7 +24,7 @@ pub(crate) use abandoned::watched;
 pub(crate) use open::{RequestMemory, RequestShape};
 pub(crate) use processors::{CpuLimiter, pass};
 pub(crate) use response_sender::{
-    ClientGone, PieceReceiver, ResponseSender, SendPermit, StreamedResponse, UnwrittenBytes,
+    BrokenResponse, ClientGone, PieceReceiver, ResponseSender, SendPermit, StreamedResponse, UnwrittenBytes,
 };
 pub(crate) use woken::WhenWoken;
 

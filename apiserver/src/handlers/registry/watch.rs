@@ -4,6 +4,7 @@
 //!
 //! Upstream: `k8s.io/apiserver/pkg/endpoints/handlers`, `k8s.io/apiserver/pkg/storage/cacher`.
 
+mod batches;
 mod compression;
 mod events;
 mod role;
@@ -25,7 +26,6 @@ use crate::resources::encoding::reply::{self, ApiResponse};
 use crate::resources::request::options::ListOptions;
 use crate::resources::status::{ApiError, ApiResult};
 use crate::state::context::RequestContext;
-use axum::body::Body;
 use events::PendingWatchEvent;
 use futures::FutureExt as _;
 use kinds::gates::GatedBehavior;
@@ -36,7 +36,6 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 use tokio::time::Instant;
-use tokio_stream::wrappers::ReceiverStream;
 
 /// Number of objects from which on their selection for the initial state is a costly step.
 const SELECTED_INLINE_MAX: usize = 5000;
@@ -119,7 +118,7 @@ pub(super) async fn watch(context: &RequestContext, kind: &Arc<ServedKind>) -> A
         if is_compressed {
             compression::body(receiver)
         } else {
-            Body::from_stream(ReceiverStream::new(receiver))
+            batches::body(receiver)
         }
     };
 
@@ -595,11 +594,24 @@ impl WatchServer {
         mut interrupt: impl Future<Output = WatchInterrupt> + Unpin,
         watcher: &mut StoreWatcher,
     ) -> Result<WatchInterrupt, WatchStop> {
+        let mut rests_until = None;
+
         loop {
             tokio::select! {
                 biased;
                 interrupt = &mut interrupt => return Ok(interrupt),
-                changes = watcher.next() => self.send_next(changes, watcher).await?,
+                () = watcher.changed() => {}
+            }
+
+            if let Some(until) = rests_until.filter(|until| *until > Instant::now()) {
+                tokio::time::sleep_until(until).await;
+            }
+
+            self.send_next(watcher.try_next(), watcher).await?;
+
+            // The controllers of this process get their events without a connection.
+            if !self.is_lean {
+                rests_until = batches::rest(watcher.woken_together()).map(|rest| Instant::now() + rest);
             }
         }
     }
