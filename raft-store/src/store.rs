@@ -293,6 +293,15 @@ impl Store {
         Ok(self.view())
     }
 
+    /// The state of a leader that has not asked the others whether it still leads. It counts as [`Store::linearizable`] once a later
+    /// transaction with this term as its fence is applied, or a later linearizable read ends in this term.
+    ///
+    /// `None` on other members, and on a sole voter, whose reads ask no other member anyway.
+    pub async fn unconfirmed_view(&self) -> Option<(View, Term)> {
+        let term = self.inner.replica.confirm_later().await?;
+        Some((self.view(), term))
+    }
+
     /// Waits until a revision is visible on this member. The caller must set a deadline.
     pub async fn at_least(&self, revision: Revision) -> Result<View, StoreReadError> {
         let mut applied = self.inner.shared.applied();

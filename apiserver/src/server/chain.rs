@@ -37,6 +37,7 @@ use crate::resources::request::query::{self, QueryParams};
 use crate::resources::status::{ApiError, ApiResult};
 use crate::resources::storage::empties::SentEmpty;
 use crate::state::ApiServerState;
+use crate::state::confirmation::ViewConfirmation;
 use crate::state::context::{self, AuditAnnotations, Fence, RequestContext, Requester, ResponseWarnings};
 use crate::state::record::{RequestRecord, token_use};
 use access::UserInfo;
@@ -420,6 +421,7 @@ async fn authenticate_and_serve(
         },
         user,
         fence: parts.extensions.get::<Fence>().map(|fence| Term(fence.0)),
+        confirmation: ViewConfirmation::default(),
         epoch,
         upgrade,
         initial_seats: None,

@@ -1,5 +1,6 @@
 //! The context of one request, which all handlers share: its user, resource, options and headers.
 
+use super::confirmation::ViewConfirmation;
 use crate::credentials::Credential;
 use crate::filters::audit::ObjectIdentity;
 use crate::filters::authentication::AuthenticationMethod;
@@ -160,6 +161,7 @@ pub(crate) struct RequestContext {
     pub(crate) sender: Requester,
     /// The term of a component in this process that is the leader.
     pub(crate) fence: Option<Term>,
+    pub(crate) confirmation: ViewConfirmation,
     /// The time between two resets in which the request began, on a server that saves states.
     pub(crate) epoch: Option<RewindEpoch>,
     /// The connection of the request, if it asks for a WebSocket.
@@ -262,6 +264,7 @@ impl RequestContext {
             )),
             sender: Requester::default(),
             fence: None,
+            confirmation: ViewConfirmation::default(),
             epoch: None,
             upgrade: None,
             initial_seats: None,

@@ -15,6 +15,7 @@
 
 pub(crate) mod administration;
 pub(crate) mod config;
+pub(crate) mod confirmation;
 pub(crate) mod context;
 pub(crate) mod images;
 mod journals;

@@ -568,6 +568,21 @@ impl Member {
         self.applied(index, deadline).await
     }
 
+    /// If this member believes that it leads, waits until it has published all that it knows to be committed, and returns its term.
+    pub(super) async fn catch_up_as_leader(&self) -> Option<Term> {
+        let term = self.leads()?;
+        let committed = self.metrics.borrow_watched().local_committed?;
+
+        // Until its first entry is committed, a new leader does not know how far the last one came.
+        if committed.committed_leader_id().term != term.0 {
+            return None;
+        }
+
+        let deadline = Instant::now() + READ_INDEX_MAX;
+        self.applied(committed.index(), deadline).await.ok()?;
+        Some(term)
+    }
+
     /// Waits until an index is applied and therefore published.
     async fn applied(&self, index: u64, deadline: Instant) -> Result<(), StoreReadError> {
         let mut metrics = self.metrics();

@@ -333,6 +333,17 @@ impl Replica {
         self.gate.pass().await
     }
 
+    /// Like [`Replica::confirm`], but only if this member turns out to lead in the returned term.
+    pub(crate) async fn confirm_later(&self) -> Option<Term> {
+        let member = self.member();
+
+        if !self.is_sound() || self.is_forked() || member.is_sole() {
+            return None;
+        }
+
+        member.catch_up_as_leader().await
+    }
+
     /// One attempt at [`Replica::confirm`].
     pub(super) async fn confirm_once(&self, deadline: Instant) -> Result<(), StoreReadError> {
         let member = self.member();

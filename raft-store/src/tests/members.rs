@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use mvcc::{CommandOutcome, Interest, Revision};
+use mvcc::{CommandOutcome, Interest, Revision, Transaction};
 
 use super::fixture::{Computer, applied, content, create, delete, key, put};
 use super::wires::{TestNetwork, ThreeVoters};
@@ -150,6 +150,45 @@ async fn a_minority_acknowledges_nothing() {
         None,
         "it is visible before it is committed"
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_the_term_of_a_current_view_lets_a_write_pass() {
+    let trio = ThreeVoters::new().await;
+    let old = trio.leader(&[0, 1, 2]).await;
+    let others: Vec<usize> = (0..3).filter(|index| *index != old).collect();
+    let fenced = |term| Transaction {
+        fence: Some(term),
+        ..put("c", "from a view")
+    };
+
+    applied(&trio.stores[others[0]], put("c", "first")).await;
+    assert!(trio.stores[others[0]].unconfirmed_view().await.is_none());
+
+    let (view, term) = trio.stores[old].unconfirmed_view().await.expect("it leads");
+    assert_eq!(view.revision(), trio.stores[others[0]].revision());
+
+    trio.wires.cut(MemberId(old as u64 + 1));
+    let new = trio.leader(&others).await;
+    applied(&trio.stores[new], put("c", "second")).await;
+    trio.wires.mend(MemberId(old as u64 + 1));
+    trio.stores[old].linearizable().await.expect("a leader");
+    assert_ne!(trio.stores[old].term(), Some(term));
+
+    let outcome = trio.stores[old].propose(fenced(term)).await;
+    assert!(
+        matches!(
+            outcome,
+            Ok(CommandOutcome::Refused {
+                precondition: mvcc::REFUSED_BY_FENCE,
+                ..
+            })
+        ),
+        "{outcome:?}"
+    );
+
+    let (_, term) = trio.stores[new].unconfirmed_view().await.expect("it leads");
+    applied(&trio.stores[new], fenced(term)).await;
 }
 
 #[tokio::test(start_paused = true)]

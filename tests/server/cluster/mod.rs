@@ -352,6 +352,18 @@ async fn leader_is_cut_off(cluster: &Cluster, load: &Load) -> Result<()> {
 
     create(&mut cluster[new].api().await?, "after-the-cut").await?;
 
+    // The old leader still believes that it leads, and its own state lacks the object.
+    let path = format!("{CONFIGMAPS}/after-the-cut");
+    let (status, answer) = cluster[leader]
+        .api()
+        .await?
+        .send(Method::DELETE, &path, None)
+        .await?;
+
+    if status != StatusCode::SERVICE_UNAVAILABLE {
+        bail!("a deletion that the old leader decides alone: {status} {answer}");
+    }
+
     until("the server without a cable is not ready", async || {
         let ready = cluster[leader]
             .api()

@@ -89,8 +89,22 @@ pub(crate) async fn serve(
     let has_history = is_read && target.sub != Subresource::Scale;
     history::check_query(context, has_history)?;
 
-    // Each handler is boxed; otherwise the future of a GET would be as large as that of the largest handler.
-    let answer: BoxFuture<'_, ApiResult<ApiResponse>> = match (target.verb, target.sub) {
+    match target.verb {
+        ResourceVerb::Create | ResourceVerb::Update | ResourceVerb::Patch | ResourceVerb::Delete => {
+            propose::confirmed_by_write(context, || handler(context, kind, target, bytes.clone())).await
+        }
+        _ => handler(context, kind, target, bytes).await,
+    }
+}
+
+/// Each handler is boxed; otherwise the future of a GET would be as large as that of the largest handler.
+fn handler<'a>(
+    context: &'a RequestContext,
+    kind: &'a Arc<ServedKind>,
+    target: ResourceOperation,
+    bytes: Bytes,
+) -> BoxFuture<'a, ApiResult<ApiResponse>> {
+    match (target.verb, target.sub) {
         (ResourceVerb::Get, Subresource::Scale) => in_box(|| scale::get(context, kind)),
         (ResourceVerb::Update, Subresource::Scale) => in_box(|| scale::update(context, kind, bytes)),
         (ResourceVerb::Patch, Subresource::Scale) => in_box(|| scale::patch(context, kind, bytes)),
@@ -110,9 +124,7 @@ pub(crate) async fn serve(
         (ResourceVerb::DeleteCollection, _) => {
             in_box(|| delete_collection::delete_collection(context, kind, bytes))
         }
-    };
-
-    answer.await
+    }
 }
 
 /// Returns `first` on the first call and the result of `again` on each further one: most writes need only one

@@ -23,10 +23,43 @@ pub(super) const OWN_PRECONDITION: usize = 0;
 /// How long a read waits for a revision that this server does not have yet.
 const WAIT_SECONDS_MAX: u64 = 3;
 
+/// Runs a handler that writes one object. On the leader, its transaction also confirms the views that it has read, which saves a
+/// round trip to the other servers. An answer without a write is confirmed before it is sent.
+pub(super) async fn confirmed_by_write<T, Answer: Future<Output = ApiResult<T>>>(
+    context: &RequestContext,
+    handler: impl Fn() -> Answer,
+) -> ApiResult<T> {
+    if context.staging.is_some() {
+        return handler().await;
+    }
+
+    context.confirmation.defer();
+    let answer = handler().await;
+    let owed = context.confirmation.owed();
+    context.confirmation.end();
+
+    let Some(term) = owed else { return answer };
+    linearizable(context).await?;
+
+    if context.server.store.term() == Some(term) {
+        answer
+    } else {
+        // Another server has led meanwhile, and nothing was written.
+        handler().await
+    }
+}
+
 /// Returns a view that contains all acknowledged writes.
 pub(crate) async fn linearizable(context: &RequestContext) -> ApiResult<View> {
     if let Some(staging) = &context.staging {
         return Ok(staging.view());
+    }
+
+    if context.confirmation.is_deferred()
+        && let Some((view, term)) = context.server.store.unconfirmed_view().await
+    {
+        context.confirmation.owe(term);
+        return Ok(view);
     }
 
     let _span = context.span("confirm the read");
@@ -106,13 +139,18 @@ pub(crate) async fn propose(
             let transaction = Transaction {
                 preconditions,
                 operations,
-                fence: context.fence,
+                fence: context.fence.or(context.confirmation.owed()),
                 origin: Some(origin),
             };
 
             context.server.store.propose_in(context.epoch, transaction).await
         }
     };
+
+    // A request that has written, or may have, must not run again.
+    if !matches!(outcome, Ok(CommandOutcome::Refused { .. })) {
+        context.confirmation.end();
+    }
 
     match outcome {
         Ok(CommandOutcome::Applied {
