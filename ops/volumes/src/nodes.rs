@@ -8,11 +8,11 @@ use std::convert::Infallible;
 use std::io;
 use std::time::Duration;
 
-use apiserver::NodeStream;
+use apiserver::{NodeStream, NodeStreamError};
 use command::failure::{Failure, FailureCode};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::mpsc;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tokio_util::task::AbortOnDropHandle;
 use volume_data::frames::VolumeFrame;
 use volume_data::volume_commands::{self, ControlMessage, VolumeCommand, VolumeCommandOutcome};
@@ -23,6 +23,9 @@ use crate::context::VolumeOpsContext;
 const ALIVE_EVERY: Duration = Duration::from_secs(2);
 /// The time for one frame of the node. The largest one fits into it at 150 kbit/s.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
+/// An agent that restarts does not listen for a moment. That includes the agent of a server that has just resumed an operation.
+const RESTART_MAX: Duration = Duration::from_secs(5);
+const CONNECT_PAUSE: Duration = Duration::from_millis(250);
 /// Frames that wait in each direction. Each has up to 1 MiB.
 const WAITING_MAX: usize = 2;
 
@@ -102,12 +105,30 @@ pub(crate) async fn open_stream(
 }
 
 async fn connect(context: &VolumeOpsContext, node: &str) -> Result<NodeStream, NodeCommandError> {
-    let stream = context
-        .api
-        .node_stream(node, volume_commands::PATH, volume_commands::PROTOCOL)
-        .await;
+    let open = || {
+        context
+            .api
+            .node_stream(node, volume_commands::PATH, volume_commands::PROTOCOL)
+    };
+    across_restart(open)
+        .await
+        .map_err(|error| unreachable(node, error))
+}
 
-    stream.map_err(|error| unreachable(node, error))
+/// Without a pause, an operation would use up all its attempts before the agent listens again.
+async fn across_restart<T, Opening: Future<Output = Result<T, NodeStreamError>>>(
+    open: impl Fn() -> Opening,
+) -> Result<T, NodeStreamError> {
+    let deadline = Instant::now() + RESTART_MAX;
+
+    loop {
+        match open().await {
+            Err(NodeStreamError::Unreachable { .. }) if Instant::now() < deadline => {
+                tokio::time::sleep(CONNECT_PAUSE).await
+            }
+            opened => return opened,
+        }
+    }
 }
 
 pub(crate) fn begin(
@@ -240,6 +261,26 @@ mod tests {
 
     fn command() -> VolumeCommand {
         VolumeCommand::AwaitIdle(Dataset::parse("pvc-a").unwrap())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_stream_waits_for_an_agent_that_restarts_and_not_for_one_that_stays_away() {
+        for (absence, is_opened) in [(RESTART_MAX / 2, true), (RESTART_MAX * 2, false)] {
+            let listens_at = Instant::now() + absence;
+
+            let open = async || {
+                if Instant::now() >= listens_at {
+                    return Ok(());
+                }
+
+                Err(NodeStreamError::Unreachable {
+                    node: "n".into(),
+                    reason: "Connection refused".into(),
+                })
+            };
+
+            assert_eq!(across_restart(open).await.is_ok(), is_opened);
+        }
     }
 
     #[tokio::test(start_paused = true)]
