@@ -1,5 +1,6 @@
 //! The cases in the order in which they run. Later cases use the objects of earlier ones.
 
+mod commands;
 mod custom;
 mod deployments;
 mod idle;
@@ -92,6 +93,11 @@ pub async fn run(options: &BenchArgs, table: &mut ResultTable) -> anyhow::Result
 
         case(table, options, &replicated::CASES, async |table| {
             replicated::of_kontiki(options, table).await
+        })
+        .await;
+
+        case(table, options, &[commands::CASE], async |table| {
+            commands::run(options, table).await
         })
         .await;
 
