@@ -26,3 +26,5 @@ const TOP: &str = "data";
 /// Files are cut into blobs of this size. Databases change their files in place, so borders that depend on the content would find no
 /// more equal blobs.
 const BLOB_BYTES: usize = 1 << 20;
+/// The level of zstd. Higher ones have larger tables, which are cleared for each small file.
+const COMPRESSION: i32 = 1;

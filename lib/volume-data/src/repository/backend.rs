@@ -15,8 +15,8 @@ use rustic_core::{
 };
 use serde::Serialize;
 
+use super::COMPRESSION;
 use super::cipher::RepositoryCipher;
-use super::packs::COMPRESSION;
 use crate::failure::{ErrorContext as _, Result, WorkerError};
 use crate::link::WorkerPipes;
 use crate::requests::{FILE_BYTES_MAX, RepositoryFileKind, RepositoryFileName, StorageOperation, hash};

@@ -17,11 +17,11 @@ use rustic_core::{
     Repository,
 };
 
-use super::BLOB_BYTES;
 use super::backend::{RusticBackend, describe, one_line};
-use super::packs::{COMPRESSION, DATA_PACK_BYTES, TREE_PACK_BYTES};
+use super::packs::{DATA_PACK_BYTES, TREE_PACK_BYTES};
 use super::repair::{damaged_content, repair_index};
 use super::trees::TreeCheck;
+use super::{BLOB_BYTES, COMPRESSION};
 use crate::failure::{ErrorContext as _, Result, WorkerError};
 use crate::jobs::{DataSubset, RepositoryTask};
 use crate::link::WorkerPipes;

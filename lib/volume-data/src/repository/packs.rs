@@ -12,6 +12,7 @@ use rustic_core::repofile::{BlobType, IndexBlob};
 use serde::Serialize;
 use serde_json::{Value, json};
 
+use super::COMPRESSION;
 use super::backend::RusticBackend;
 use super::cipher::RepositoryCipher;
 use crate::failure::{ErrorContext as _, Result, WorkerError};
@@ -21,8 +22,6 @@ use crate::requests::{RepositoryFileKind, RepositoryFileName, hash};
 pub(super) const DATA_PACK_BYTES: u32 = 8 << 20;
 /// Packs of trees are read as a whole.
 pub(super) const TREE_PACK_BYTES: u32 = 2 << 20;
-/// The level of zstd. Higher ones have larger tables, which are cleared for each small file.
-pub(super) const COMPRESSION: i32 = 1;
 /// As many as rustic puts into one pack, and into one index file.
 const PACK_BLOBS_MAX: usize = 10_000;
 pub(super) const INDEX_BLOBS_MAX: usize = 50_000;
