@@ -284,6 +284,11 @@ impl RequestContext {
         }
     }
 
+    /// Whether the response goes to another process.
+    pub(crate) fn has_connection(&self) -> bool {
+        self.memory.is_some()
+    }
+
     pub(crate) fn header(&self, name: http::HeaderName) -> &str {
         self.headers
             .get(name)

@@ -26,6 +26,7 @@ use crate::resources::encoding::reply::{self, ApiResponse};
 use crate::resources::request::options::ListOptions;
 use crate::resources::status::{ApiError, ApiResult};
 use crate::state::context::RequestContext;
+use axum::body::Body;
 use events::PendingWatchEvent;
 use futures::FutureExt as _;
 use kinds::gates::GatedBehavior;
@@ -36,6 +37,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 use tokio::time::Instant;
+use tokio_stream::wrappers::ReceiverStream;
 
 /// Number of objects from which on their selection for the initial state is a costly step.
 const SELECTED_INLINE_MAX: usize = 5000;
@@ -117,8 +119,10 @@ pub(super) async fn watch(context: &RequestContext, kind: &Arc<ServedKind>) -> A
 
         if is_compressed {
             compression::body(receiver)
-        } else {
+        } else if context.has_connection() {
             batches::body(receiver)
+        } else {
+            Body::from_stream(ReceiverStream::new(receiver))
         }
     };
 
@@ -609,8 +613,7 @@ impl WatchServer {
 
             self.send_next(watcher.try_next(), watcher).await?;
 
-            // The controllers of this process get their events without a connection.
-            if !self.is_lean {
+            if self.context.has_connection() {
                 rests_until = batches::rest(watcher.woken_together()).map(|rest| Instant::now() + rest);
             }
         }
