@@ -197,6 +197,11 @@ fn noise(seed: u64, bytes: usize) -> String {
         .collect()
 }
 
+/// A text that takes about `bytes` in the history. A character of noise has six bits, and zstd stores no more than those.
+fn noise_of_stored_size(seed: u64, bytes: usize) -> String {
+    noise(seed, bytes * 8 / 6)
+}
+
 #[test]
 fn similar_versions_take_little_space() {
     let mut rig = Rig::new(HistoryRetention {
@@ -255,7 +260,7 @@ fn the_cache_is_freed_after_many_writes_and_nothing_is_lost() {
     let mut closings = 0;
 
     for round in 0..40 {
-        rig.put("a", &noise(round, 1 << 19));
+        rig.put("a", &noise_of_stored_size(round, 1 << 19));
         rig.history.write();
         rig.compact();
         closings += usize::from(!rig.history.inventory().generations[0].1.is_open());
@@ -694,7 +699,7 @@ fn a_bridge_keeps_every_state_unless_the_files_are_ahead_of_the_log() {
         rig.restart();
         let next = Revision(1_000_000);
         let bridge = HistoryBridge::begin(rig.dir.path().join("history"), &last, next);
-        let skipped = StoreState::restored(0, next, next, last.view().entries().cloned(), []);
+        let skipped = StoreState::restored(FEATURE_LEVEL_MAX, next, next, last.view().entries().cloned(), []);
 
         if !is_interrupted {
             bridge.finish(&skipped);

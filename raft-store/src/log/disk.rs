@@ -46,9 +46,9 @@ const LARGE_PAUSE: Duration = Duration::from_secs(1);
 /// Space that starting a segment needs besides its file, mostly for sled.
 const BESIDE_BYTES: u64 = 4 << 20;
 
-/// Number of files that are kept for reuse: as many as the log of a small cluster fills between two snapshots. A new file is
+/// Number of files that are kept for reuse: about as many as the log of a small cluster fills between two snapshots. A new file is
 /// filled with zeros first, which doubles what the log writes.
-const SPARES_MAX: usize = 9;
+const SPARES_MAX: usize = 8;
 
 /// Number of records that are copied with one sync.
 const COPY_RECORDS: usize = 64;

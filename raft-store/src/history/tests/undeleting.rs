@@ -50,13 +50,14 @@ impl Rig {
     /// Creates and deletes large objects in the namespace `eve`, until the present state has left the generations.
     pub(super) fn flood(&mut self) {
         let present = self.machine.state().revision();
-        let content = noise(1, 200 << 10);
+        let contents =
+            [("x", 1), ("y", 2), ("z", 3)].map(|(name, seed)| (name, noise_of_stored_size(seed, 200 << 10)));
 
         for round in 0.. {
             assert!(round < 100, "the history does not move");
 
-            for name in ["x", "y", "z"] {
-                self.commit(vec![put("configmaps", "eve", name, &content)]);
+            for (name, content) in &contents {
+                self.commit(vec![put("configmaps", "eve", name, content)]);
                 self.commit(vec![delete("configmaps", "eve", name)]);
             }
 
@@ -279,7 +280,6 @@ fn an_older_view_is_exact_or_refused_and_a_modest_namespace_can_undelete() {
         let mut rig = Rig::new(SMALL);
         let random = Env::seeded(seed).random;
         let pick = |count: usize| random.next() as usize % count;
-        let large = noise(seed, 60 << 10);
         let mut deleted = Vec::new();
 
         for round in 0..300 {
@@ -295,7 +295,8 @@ fn an_older_view_is_exact_or_refused_and_a_modest_namespace_can_undelete() {
                     deleted.push((key.clone(), before));
                     operations.push(WriteOperation::Delete(key));
                 } else {
-                    let content = format!("{round}{}", if namespace == "eve" { large.as_str() } else { "" });
+                    let bytes = if namespace == "eve" { 60 << 10 } else { 0 };
+                    let content = format!("{round}{}", noise_of_stored_size(random.next(), bytes));
 
                     operations.push(WriteOperation::Put(StoredObject {
                         key,

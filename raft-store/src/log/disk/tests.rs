@@ -138,13 +138,13 @@ fn segments_without_records_are_reused() {
     log.commit(purge(100)).expect("writable");
     assert_eq!(log.spares.len(), SPARES_MAX);
 
-    for index in 200..240 {
+    for index in 200..320 {
         log.commit(append(index)).expect("writable");
     }
 
     assert!(log.spares.is_empty());
 
-    for index in 240..600 {
+    for index in 320..600 {
         log.commit(append(index)).expect("writable");
 
         if index % 50 == 0 {
