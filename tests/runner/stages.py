@@ -669,10 +669,11 @@ VM = Stage(
             'vm-add-ons',
             shows='the add-ons from the folder PROJECTS that touch the network, in IPVS mode',
             steps=[
+                install('unstable'),
                 Needs(
                     variable('PROJECTS'),
                     WithTestProgram('nodes', Needs(EMULATOR, *map(vm_add_on_scenario, NETWORK_ADD_ONS))),
-                )
+                ),
             ],
         ),
         Part(

@@ -32,6 +32,15 @@ inherit_cpuset() {
     for file in cpuset.cpus cpuset.mems; do grep -q . "$root/$1/$file" || cat "$root/$file" >"$root/$1/$file"; done
 }
 
+# delegate CGROUP: with cgroup v2, gives it all controllers. The host does that itself only for its first pod.
+delegate() {
+    local part parent=/sys/fs/cgroup
+    for part in ${1//\// }; do
+        sed 's/[a-z_]\+/+&/g' "$parent/cgroup.controllers" >"$parent/cgroup.subtree_control"
+        parent=$parent/$part
+    done
+}
+
 # worker COMMAND…: runs a command on agent-0, in the namespaces of the installation.
 worker() (
     move_to "$INSTALLATION/services" $BASHPID
@@ -41,6 +50,7 @@ worker() (
 
 # Starts a process that holds the namespaces of the installation. Its mounts and the root of its cgroups are its own.
 create_namespaces() {
+    [ ! -e /sys/fs/cgroup/cgroup.controllers ] || delegate "$INSTALLATION"
     (
         move_to "$INSTALLATION" $BASHPID
         exec nsenter --mount --net --pid -t "$(cat agent-0/kontiki.pid)" unshare --mount --cgroup sleep infinity

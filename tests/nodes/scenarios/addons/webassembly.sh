@@ -2,6 +2,7 @@
 # crun with WasmEdge runs the module of webassembly.wat on an installed worker, with the drop-in examples/addons/wasm.toml.
 # The folder PROJECTS/webassembly has bin/wat2wasm, bin/crun with its link bin/crun-wasm, and in lib the libraries of crun with
 # libwasmedge.so.0. The worker sees the folder as /opt/crun, so crun may name its loader and its libraries by that path.
+# The emulated machine has no library of C++, so wat2wasm must bring its own.
 
 # shellcheck source=tests/nodes/scenarios/addons/runtimes.sh
 . "$HERE/addons/runtimes.sh"
