@@ -5,7 +5,7 @@ metadata:
   name: kontiki
   namespace: system-upgrade
 spec:
-  version: 0.5.0
+  version: 0.6.0
   upgrade:
     image: ghcr.io/OWNER/kontiki-upgrade
   # The Jobs of all nodes start at once, and then take turns: the servers first, and one host at a time.
