@@ -2,7 +2,8 @@
 //!
 //! Each page is played as root on a separate machine (see `machine`) with an empty home directory, in a clone of the
 //! repository. `page` describes how a page marks commands and their output, and how it continues on the machines of
-//! another page. `PAGE=README.md` plays one page, after those that it continues.
+//! another page. `PAGE=README.md` plays one page, after those that it continues. The pages in `stories` are no part of the
+//! manual: they use its commands under load, or with servers that a reader does not need.
 
 mod hidden;
 mod images;
@@ -42,6 +43,7 @@ fn pages() -> Vec<DocsPage> {
         "docs/operate",
         "docs/reference",
         "docs/internals",
+        "tests/nodes/docs/stories",
     ] {
         let entries = std::fs::read_dir(root().join(folder)).expect(folder).flatten();
         paths.extend(entries.map(|entry| Path::new(folder).join(entry.file_name())));
@@ -52,8 +54,8 @@ fn pages() -> Vec<DocsPage> {
     paths.sort();
 
     paths
-        .into_iter()
-        .map(|path| page::read(root(), path).unwrap_or_else(|error| panic!("{error:#}")))
+        .iter()
+        .flat_map(|path| page::read(root(), path).unwrap_or_else(|error| panic!("{error:#}")))
         .collect()
 }
 
@@ -119,7 +121,10 @@ fn commands_of_the_documentation_work() {
             only.display()
         );
     } else {
-        sequences.retain(|sequence| !sequence.iter().any(|page| page.is_long));
+        for sequence in &mut sequences {
+            let short = sequence.iter().take_while(|page| !page.is_long).count();
+            sequence.truncate(short);
+        }
     }
 
     if let Some(reason) = LocalCluster::unfit().or_else(Hosts::unfit) {

@@ -15,6 +15,7 @@
 //! `<!-- test: runbook -->` marks a page whose commands are in numbered steps (see `runbook`), and whose output is not shortened.
 //! `<!-- test: after docs/start/install.md -->` plays the page after that one, on its machines, so that both share a cluster.
 //! `<!-- test: long -->` plays the page only if `PAGE` names it, as `./x test full manual` does.
+//! `<!-- test: part NAME -->` begins a part, which counts as a page of its own with the path `PAGE#NAME`.
 
 use std::path::{Path, PathBuf};
 
@@ -33,7 +34,7 @@ const COMMAND: &str = r"^\s*([\w@-]*[#$]\s+)?(sudo\s+)?(\./x|kontiki|kubectl|sys
 /// The commands of a page.
 #[derive(Debug)]
 pub struct DocsPage {
-    /// The file, relative to the root of the repository.
+    /// The file, relative to the root of the repository. That of a part ends with `#NAME`.
     pub path: PathBuf,
     /// The page whose machines this one continues to use.
     pub after: Option<PathBuf>,
@@ -136,12 +137,34 @@ impl DocsPage {
     }
 }
 
-/// Reads the steps of a page.
-pub fn read(root: &Path, path: PathBuf) -> Result<DocsPage> {
+/// Reads the steps of a page, and of each of its parts.
+pub fn read(root: &Path, path: &Path) -> Result<Vec<DocsPage>> {
     let text =
-        std::fs::read_to_string(root.join(&path)).with_context(|| format!("reading {}", path.display()))?;
+        std::fs::read_to_string(root.join(path)).with_context(|| format!("reading {}", path.display()))?;
 
-    DocsPage::parse(path, &text)
+    parts(path, &text)
+}
+
+fn parts(path: &Path, text: &str) -> Result<Vec<DocsPage>> {
+    let mut parts = vec![(path.to_owned(), String::new())];
+
+    for (lines_before, line) in text.lines().enumerate() {
+        let mark = line.strip_prefix("<!-- test: part ");
+
+        if let Some(name) = mark.and_then(|rest| rest.strip_suffix(" -->")) {
+            // The empty lines give each block the number that it has in the file.
+            let beginning = "\n".repeat(lines_before + 1);
+            parts.push((format!("{}#{name}", path.display()).into(), beginning));
+        } else if let Some((_, text)) = parts.last_mut() {
+            text.push_str(line);
+            text.push('\n');
+        }
+    }
+
+    parts
+        .into_iter()
+        .map(|(path, text)| DocsPage::parse(path, &text))
+        .collect()
 }
 
 fn has_mark(text: &str, mark: &str) -> bool {
@@ -247,6 +270,28 @@ fn a_runbook_has_steps_with_hosts_and_real_output() {
     assert!(runbook("1. Look:", "e").is_err());
     assert!(runbook("On `b`, look:", "e").is_err());
     assert!(runbook("1. On `b`, look:", "e …").is_err());
+}
+
+#[test]
+fn a_part_has_its_own_steps_and_marks() {
+    let text = "```sh\na\n```\n<!-- test: part b -->\n<!-- test: long -->\n```sh\nc\n```\n";
+    let parts = parts(Path::new("page.md"), text).expect("a valid page");
+
+    let described: Vec<_> = parts
+        .iter()
+        .map(|part| {
+            let steps: Vec<_> = part.steps.iter().map(|step| (step.line, &*step.script)).collect();
+            (part.path.to_str(), part.is_long, steps)
+        })
+        .collect();
+
+    assert_eq!(
+        described,
+        [
+            (Some("page.md"), false, vec![(1, "a")]),
+            (Some("page.md#b"), true, vec![(6, "c")])
+        ]
+    );
 }
 
 #[test]
