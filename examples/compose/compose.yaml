@@ -1,4 +1,4 @@
-# Three servers that run pods, each in a container. docs/start/container.md says how to use them.
+# Three servers that run pods, each in a container. docs/start/local-cluster.md says how to use them.
 name: kontiki
 
 x-server: &server

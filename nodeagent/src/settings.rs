@@ -25,7 +25,7 @@ pub(crate) use self::values::{
     CpuPolicy, EvictionSignal, MemoryPolicy, ReservationPolicy, ThresholdValue, TopologyPolicy, TopologyScope,
 };
 
-/// The settings of the node agent that upstream's kubelet reads from a file, too. docs/reference/kubelet-configuration.md
+/// The settings of the node agent that upstream's kubelet reads from a file, too. docs/operate/node-resources.md
 /// describes them.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]

@@ -34,7 +34,7 @@ pub(super) struct AuditFlags {
     /// Kubeconfig of a webhook that gets the audit events in batches.
     #[arg(long, value_name = "FILE")]
     audit_webhook_config_file: Option<PathBuf>,
-    /// Number of events of one party that wait for the webhook; further ones are dropped.
+    /// Number of events that wait for the webhook, for each user and for the service accounts of each namespace. Further ones are dropped.
     #[arg(long, default_value = "10000", value_name = "N")]
     audit_webhook_batch_buffer_size: NonZeroUsize,
     /// Highest number of events in a batch.

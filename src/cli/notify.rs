@@ -60,7 +60,7 @@ impl NotifyVerb {
                     FailureCode::Unavailable,
                     format!("the receiver in {setting} was not reached"),
                 )
-                .fix("correct the receiver or the setting; see docs/operate/notifications.md")),
+                .fix("correct the receiver or the setting; see docs/operate/monitoring.md")),
                 None => Ok(()),
             }
         })

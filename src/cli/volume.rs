@@ -46,7 +46,7 @@ pub(super) enum VolumeVerb {
         #[command(flatten)]
         request: VolumeOperationFlags,
     },
-    /// Start the volumes of a lost node on other nodes, from their latest backups or kept data. Later writes stay on that node.
+    /// Start the volumes of a lost node on other nodes, from their latest backups or from old data that another node still has. Later writes stay on that node.
     Recover {
         /// The lost node.
         #[arg(long, value_name = "NODE")]

@@ -1,5 +1,5 @@
 //! Lists what a server or an agent reads from its host only at its start, and starts the process again when its address changes.
-//! docs/operate/host-changes.md has the same list for users.
+//! docs/operate/maintenance.md has the same list for users.
 
 use std::net::{IpAddr, Ipv6Addr};
 use std::os::unix::process::CommandExt as _;

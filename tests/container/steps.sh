@@ -1,4 +1,4 @@
-# The steps of the tests of the node image, for `run` and for tests/vm/container.sh. They follow docs/start/container.md.
+# The steps of the tests of the node image, for `run` and for tests/vm/container.sh. They follow docs/start/local-cluster.md.
 # The current folder has node.tar, busybox.tar, app.yaml, data.yaml and compose.yaml. The caller has sourced wait.sh.
 # shellcheck shell=dash
 export KUBECONFIG="$PWD/kubeconfig" IMAGE_TAG=test

@@ -275,6 +275,12 @@ NODES = Stage(
             steps=[node_tests('scenarios::containers_get_devices', KONTIKI_FULL='1')],
         ),
         Part(
+            'rotation',
+            shows='the CA of three servers is rotated under load, and no request fails',
+            takes=patterns('tests::nodes scenarios::busy_clients_'),
+            steps=[BUILD_OPTIMIZED, node_tests('scenarios::busy_clients_ --nocapture', KONTIKI='$optimized')],
+        ),
+        Part(
             'troubles',
             shows='the status names the cause for each row of troubleshooting.md',
             takes=patterns('tests::nodes scenarios::troubles::every_server'),
@@ -414,13 +420,13 @@ MANUAL = Stage(
     long=(
         Part(
             'database',
-            shows='the page on which PostgreSQL survives a mistake, a move, a lost host and a lost cluster',
-            steps=[manual_page('docs/operate/file-from-backup.md')],
+            shows='PostgreSQL under load survives a mistake, a move, a lost host and a lost cluster',
+            steps=[manual_page('docs/operate/restore.md#one-file')],
         ),
         Part(
             'dropped-table',
             shows='the page on which one server gets a table back',
-            steps=[manual_page('docs/operate/dropped-table.md')],
+            steps=[manual_page('docs/operate/databases.md#dropped-table')],
         ),
         Part(
             'rehearsal',
@@ -429,12 +435,12 @@ MANUAL = Stage(
         ),
         Part(
             'no-registry',
-            shows='the page on which images of Docker and Podman are pushed',
+            shows='images of Docker and Podman are pushed to a cluster without a registry',
             steps=[
                 Needs(
-                    root('the page about clusters without a registry needs root'),
+                    root('Docker and Podman need root'),
                     install('engines'),
-                    manual_page('docs/start/no-registry.md'),
+                    manual_page('tests/nodes/docs/stories/no-registry.md'),
                 )
             ],
         ),

@@ -13,20 +13,17 @@ use crate::docs::check;
 use crate::{files, read, root};
 
 /// Pages whose flags without a command belong to `kontiki`. On other pages such a flag may be one of kubectl or cargo.
-const MANUAL: [&str; 15] = [
+const MANUAL: [&str; 12] = [
     "README.md",
     "docs/start/local-cluster.md",
-    "docs/operate/audit.md",
-    "docs/operate/authentication.md",
-    "docs/operate/certificates.md",
+    "docs/operate/access-control.md",
     "docs/operate/effects-on-the-host.md",
-    "docs/operate/join-tokens.md",
+    "docs/operate/hosts.md",
+    "docs/operate/keys.md",
+    "docs/operate/maintenance.md",
     "docs/operate/pod-network.md",
-    "docs/operate/servers.md",
-    "docs/operate/service-proxy.md",
-    "docs/operate/service.md",
+    "docs/operate/services.md",
     "docs/operate/upgrade.md",
-    "docs/operate/worker-nodes.md",
     "docs/reference/cli.md",
     "docs/reference/files.md",
 ];

@@ -7,7 +7,7 @@ PATIENCE=300 PAUSE=5
 
 install_calico() {
     step "Calico starts"
-    # The command of docs/operate/cni-plugins.md.
+    # The command of docs/operate/pod-network.md.
     sed -e 's/# \(- name: CALICO_IPV4POOL_CIDR\)/\1/' -e 's|#   value: "192.168.0.0/16"|  value: "10.244.0.0/16"|' add-on.yaml | create
     plainly kubectl rollout status -n kube-system --timeout=${PATIENCE}s deployment/calico-kube-controllers
 }

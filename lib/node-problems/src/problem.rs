@@ -151,7 +151,7 @@ impl NodeProblem {
                 "on its host, complete the installation of containerd and runc; this shows how: sudo kontiki check",
             ),
             Self::Downgraded => (
-                "does not restart containerd, because an older series may end its containers",
+                "does not restart containerd, because an older minor version may end its containers",
                 "drain the node, then on its host: sudo systemctl restart kontiki-containerd",
             ),
             Self::DropIn => (

@@ -48,7 +48,7 @@ impl DataChoice {
     pub fn part(&self, namespace: &str, claim: &str, present: Option<&str>) -> RestoreReportRow {
         let (source, time) = match self {
             Self::Backup { snapshot, time } => (format!("backup {snapshot:.SNAPSHOT_DIGITS$}"), Some(*time)),
-            Self::Kept { at, time, .. } => (format!("node {}, kept data", at.host), Some(*time)),
+            Self::Kept { at, time, .. } => (format!("node {}, old data", at.host), Some(*time)),
             Self::Unchanged { changed, .. } if present.is_some() => {
                 ("present data".to_owned(), Some(*changed))
             }

@@ -190,7 +190,7 @@ impl VolumeCommandExecutor {
                 drop(opened);
 
                 if let Err(error) = datasets::lock(&self.shared, &place).await.give_back().await {
-                    tracing::debug!(%error, "failed to set kept data aside again, which the sweep repeats");
+                    tracing::debug!(%error, "failed to set old data aside again, which the sweep repeats");
                 }
 
                 sent

@@ -270,7 +270,7 @@ impl Reclaimer<'_> {
 /// A full disk must not keep data from expiring, so a failure only leaves the earlier counts in the file.
 async fn save(ages: &mut KeptDataAges) {
     if let Ok(Err(error)) = tasks::spawn_blocking(ages.save()).await {
-        tracing::debug!(%error, "failed to record the ages of kept data");
+        tracing::debug!(%error, "failed to record the ages of old data");
     }
 }
 

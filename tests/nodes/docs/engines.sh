@@ -1,4 +1,4 @@
-# Sourced by docs/start/no-registry.md on the machine `laptop`: Debian's Docker, Podman and registry, which `.ci/deps engines`
+# Sourced by tests/nodes/docs/stories/no-registry.md on the machine `laptop`: Debian's Docker, Podman and registry, which `.ci/deps engines`
 # unpacks. Their sockets and stores are those of this machine of machine.sh.
 # shellcheck shell=dash
 

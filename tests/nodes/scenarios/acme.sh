@@ -1,6 +1,6 @@
 #!/bin/bash
 # Certificates from Pebble for three servers: one order for each, the refusals, and the loss of the leader.
-# docs/operate/https.md has the renewal.
+# tests/nodes/docs/stories/acme.md has the renewal.
 
 # beside PROGRAM ARGUMENT…: starts a program in the network of the hosts.
 beside() { nsenter "--net=/run/netns/kontiki-${FOLDER##*/}" "$@" >>"$1.log" 2>&1 & }

@@ -1,6 +1,6 @@
 #!/bin/bash
 # `kontiki image` as a user without root and with few permissions, on a server and agent-0. Another script sources this one, so
-# that it needs no cluster of its own. docs/start/no-registry.md uses the real Docker and Podman.
+# that it needs no cluster of its own. tests/nodes/docs/stories/no-registry.md uses the real Docker and Podman.
 
 work=$(mktemp -d)
 trap 'finish; rm -rf "$work"' EXIT

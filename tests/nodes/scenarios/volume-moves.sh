@@ -178,6 +178,6 @@ shows '!(*leftovers*)' records
 
 # The recovery is undone with what the lost node has written. The volume stays on its new node.
 read -ra undo < <(sed -n 's/^undo, once agent-0 is back: kontiki \(.*data-db-0.*\) --data-dir .*/\1/p' said)
-shows '*node agent-0, kept data*' admin "${undo[@]}" --dry-run
+shows '*node agent-0, old data*' admin "${undo[@]}" --dry-run
 once '*data-db-0 is restored on server-0*which the node has kept*' 0 "${undo[@]}"
 shows 'unsaved' inside db-0 'cat /data/table'

@@ -81,7 +81,7 @@ volumes_are_gone
 claim 16Mi
 application
 for _ in 1 2; do
-    once '*volume shop/data *node server-0, kept data*' restore --volumes -n shop pvc/data --at "$moment"
+    once '*volume shop/data *node server-0, old data*' restore --volumes -n shop pvc/data --at "$moment"
     has_data noon
     inside 'echo evening >/v/table'
 done

@@ -105,7 +105,7 @@ pub(super) fn of_files(server: &ServerSelector, dir: &Path) -> Vec<HealthFinding
                     && dir.join(kontiki_cluster::inventory::FOUNDING).exists() => {}
             Ok(Some(flaw)) => {
                 let what = format!("{server} would not start again: {}", flaw.failure(dir).summary());
-                let fix = "copy the file from another server, or from the exported keys; see docs/operate/damaged-files.md";
+                let fix = "copy the file from another server, or from the exported keys; see docs/operate/outages.md";
                 found.push(server.finding(FindingName::DataFileDamaged, what, fix));
             }
             Ok(None) => {}

@@ -367,7 +367,7 @@ class UnluckyOperator(Operator):
     def undo_recovery(self) -> None:
         if self.latest_undo:
             words = (KONTIKI, *shlex.split(self.latest_undo.line)[1:], '--dry-run')
-            until(lambda: 'kept data' in attempt(*words).stdout, PATIENCE, lambda: f'{LOST} reports no data', 3)
+            until(lambda: 'old data' in attempt(*words).stdout, PATIENCE, lambda: f'{LOST} reports no data', 3)
         self.undo_the_latest_command()
         same('the data', self.read(), self.text)
 

@@ -276,9 +276,9 @@ class Operator:
             saved = self.claim.saved(moment)
             same(f'the data of the {source}', saved and saved.text, best.text)
             self.claim.step(saved, Files(*self.place(), saved.text))
-        elif source.endswith('kept data'):
+        elif source.endswith('old data'):
             assert best in best.files.shows, f'no node has that data: {said}'
-            same('the source', source, f'node {best.files.node}, kept data')
+            same('the source', source, f'node {best.files.node}, old data')
             self.take(best)
         else:
             same(f'the data of the source "{source}"', self.claim.now.text, best.text)
@@ -301,7 +301,7 @@ class Operator:
             undo = re.search(rf'^undo, once {LOST} is back: kontiki (.* {self.namespace} .*)', said, re.MULTILINE)
             assert undo, f'the report has no undo: {said}'
             words = (KONTIKI, *shlex.split(undo[1]))
-            kept = f'node {LOST}, kept data'
+            kept = f'node {LOST}, old data'
             until(lambda: kept in attempt(*words, '--dry-run').stdout, PATIENCE, lambda: f'no {kept}', 3)
             run(*words)
             self.take(self.before_recovery)

@@ -11,7 +11,7 @@ use crate::status::finding::HealthFinding;
 use kontiki_cluster::config::cluster::{self, ClusterSettings};
 use kontiki_cluster::joining::CONFIG_MAP;
 
-const FIX: &str = "see docs/operate/dns.md";
+const FIX: &str = "see docs/operate/services.md";
 
 pub(super) async fn check(sources: &CheckSources) -> Result<CheckOutput, CheckError> {
     let mut findings = Vec::new();

@@ -123,7 +123,7 @@ fn of_balancer(
             "has the addresses of nodes and not its loadBalancerIP {wanted}, because the cluster has no pool"
         );
 
-        let fix = "create the pool as in docs/operate/load-balancers.md, or remove spec.loadBalancerIP";
+        let fix = "create the pool as in docs/operate/services.md, or remove spec.loadBalancerIP";
 
         return (is_of_nodes && !has_it)
             .then(|| about.finding(FindingName::LoadBalancerAddressLost, state, fix));
