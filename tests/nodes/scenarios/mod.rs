@@ -325,6 +325,11 @@ fn authorities_and_the_key_for_tokens_are_replaced_while_hosts_are_away() -> Res
 }
 
 #[test]
+fn busy_clients_do_not_notice_a_new_ca() -> Result<()> {
+    play_in("ipv4", "rotation-load", (3, 1))
+}
+
+#[test]
 fn the_page_the_metrics_and_the_history_show_what_happens_to_three_servers() -> Result<()> {
     play_in("ipv4", "page", (3, 0))
 }
