@@ -93,11 +93,18 @@ def of_host(cluster, host):
     }
 
 
+def records_of_moves(cluster):
+    """Each stays for a day of real time, which the date of the cluster does not shorten."""
+    selector = "labelSelector=kontiki.local/volume-operation"
+    return len(cluster.get(f"/api/v1/namespaces/kube-system/configmaps?{selector}")["items"])
+
+
 def of_server(cluster, host):
     components = ["kube-apiserver", "kube-controller-manager", "kube-scheduler", "kube-proxy"]
     metrics = "".join(cluster.metrics(host, component) for component in components)
     objects = re.findall(r"^apiserver_storage_objects\S* (\d+)", metrics, re.MULTILINE)
-    return {"series of the server": metrics.count("\n"), "objects": sum(map(int, objects))}
+    others = sum(map(int, objects)) - records_of_moves(cluster)
+    return {"series of the server": metrics.count("\n"), "objects": others}
 
 
 def sample(cluster):
