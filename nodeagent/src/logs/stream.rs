@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 use std::fs::File;
-use std::io::{self, Read, Seek, SeekFrom};
+use std::io::{self, Read, Seek, SeekFrom, Take};
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -110,7 +110,7 @@ impl LogLineFilter {
 /// Reads a log file in whole lines, and continues with its successor after a rotation.
 struct LogFileReader {
     path: PathBuf,
-    file: Option<File>,
+    file: Take<File>,
     inode: u64,
     /// Bytes of a line whose end has not been read yet.
     rest: Vec<u8>,
@@ -123,21 +123,45 @@ impl LogFileReader {
 
         Ok(LogFileReader {
             path,
-            file: Some(file),
+            file: file.take(u64::MAX),
             inode,
             rest: Vec::new(),
         })
     }
 
-    /// Returns more lines with their line feeds; empty if there are none yet.
-    fn read(&mut self) -> io::Result<Vec<u8>> {
-        let Some(file) = &mut self.file else {
-            return Ok(Vec::new());
+    /// Selects the part of the file to read. Without `follow`, that ends where the file ends now, however it grows meanwhile.
+    fn select(&mut self, options: &LogOptions) -> io::Result<()> {
+        let file = self.file.get_mut();
+        let end = file.metadata()?.len();
+
+        let start = match options.tail_lines {
+            // The last lines may belong to the other stream, so with a stream the whole file is read and filtered.
+            Some(lines) if options.stream.is_none() => tail::offset(file, end, lines)?,
+            _ => 0,
         };
 
+        file.seek(SeekFrom::Start(start))?;
+
+        if !options.follow {
+            self.file.set_limit(end - start);
+        }
+
+        Ok(())
+    }
+
+    /// Returns more lines with their line feeds; empty if there are none yet.
+    fn read(&mut self) -> io::Result<Vec<u8>> {
         let mut block = vec![0; CHUNK];
-        let read = file.read(&mut block)?;
-        self.rest.extend_from_slice(&block[..read]);
+
+        // A line can be longer than a block.
+        loop {
+            let read = self.file.read(&mut block)?;
+            self.rest.extend_from_slice(&block[..read]);
+
+            if read == 0 || block[..read].contains(&b'\n') {
+                break;
+            }
+        }
 
         let end = self
             .rest
@@ -160,12 +184,7 @@ impl LogFileReader {
         }
 
         // The runtime may have written to the old file until just now.
-        let mut late = Vec::new();
-
-        if let Some(file) = &mut self.file
-            && file.read_to_end(&mut late)? > 0
-        {
-            self.rest.extend(late);
+        if self.file.read_to_end(&mut self.rest)? > 0 {
             return Ok(true);
         }
 
@@ -184,20 +203,7 @@ pub async fn send(
 ) -> io::Result<()> {
     let mut filter = LogLineFilter::new(&options);
     let mut reader = LogFileReader::open(path)?;
-
-    if let (Some(lines), Some(file)) = (options.tail_lines, reader.file.as_mut()) {
-        // The last lines may belong to the other stream, so the whole file is read and filtered.
-        let start = tail::offset(
-            file,
-            if options.stream.is_some() {
-                usize::MAX
-            } else {
-                lines
-            },
-        )?;
-
-        file.seek(SeekFrom::Start(start))?;
-    }
+    reader.select(&options)?;
 
     let mut last = options.stream.and(options.tail_lines).map(|lines| TailBuffer {
         lines,
@@ -214,7 +220,7 @@ pub async fn send(
                 send_all(&sender, last.kept.into_iter().flatten().collect()).await?;
             }
 
-            if reader.follow_rotation()? {
+            if options.follow && reader.follow_rotation()? {
                 continue;
             }
 
@@ -291,6 +297,8 @@ async fn send_all(sender: &mpsc::Sender<io::Result<Bytes>>, out: Vec<u8>) -> io:
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::io::Write;
+    use std::path::Path;
     use std::sync::Arc;
     use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -298,11 +306,25 @@ mod tests {
         2026-07-01T10:00:02Z stdout P thr\n2026-07-01T10:00:03Z stdout F ee\n2026-07-01T10:00:04Z stdout F four\n";
 
     async fn read(options: LogOptions) -> String {
+        read_while(LOG, options, |_| {}).await
+    }
+
+    /// `change` gets the path of the log before each read.
+    async fn read_while(log: &str, options: LogOptions, change: impl Fn(&Path)) -> String {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("0.log");
-        std::fs::write(&path, LOG).expect("written");
+        std::fs::write(&path, log).expect("written");
         let (sender, mut receiver) = mpsc::channel(100);
-        send(path, options, || true, sender).await.expect("readable");
+
+        let is_over = || {
+            change(&path);
+            true
+        };
+
+        send(path.clone(), options, is_over, sender)
+            .await
+            .expect("readable");
+
         let mut text = Vec::new();
 
         while let Some(chunk) = receiver.recv().await {
@@ -383,6 +405,50 @@ mod tests {
             .await,
             "two\n"
         );
+    }
+
+    #[tokio::test]
+    async fn without_following_later_lines_are_left_out() {
+        let append = |path: &Path| {
+            let mut file = File::options().append(true).open(path).expect("opened");
+
+            // A reader that runs after the writer must still come to an end in this test.
+            if file.metadata().expect("a length").len() < 1000 {
+                file.write_all(b"t stdout F later\n").expect("written");
+            }
+        };
+
+        let rotate = |path: &Path| {
+            let old = path.with_extension("old");
+
+            if !old.exists() {
+                std::fs::rename(path, old).expect("renamed");
+                std::fs::write(path, "t stdout F later\n").expect("written");
+            }
+        };
+
+        for (tail_lines, expected) in [
+            (Some(0), ""),
+            (Some(1), "four\n"),
+            (None, "one\ntwo\nthree\nfour\n"),
+        ] {
+            let options = LogOptions {
+                tail_lines,
+                ..LogOptions::default()
+            };
+
+            assert_eq!(read_while(LOG, options.clone(), append).await, expected);
+            assert_eq!(read_while(LOG, options, rotate).await, expected);
+        }
+    }
+
+    /// The runtime can be told not to split lines.
+    #[tokio::test]
+    async fn a_line_longer_than_a_block_does_not_end_the_log() {
+        let long = "x".repeat(3 * CHUNK);
+        let log = format!("t stdout F {long}\nt stdout F next\n");
+        let text = read_while(&log, LogOptions::default(), |_| {}).await;
+        assert_eq!(text.strip_prefix(&long), Some("\nnext\n"));
     }
 
     /// A log is rotated while it is followed: no line is lost or repeated.

@@ -9,10 +9,8 @@ use super::line;
 /// Block size for reading backwards, in bytes.
 const BLOCK: u64 = 4096;
 
-/// Returns the offset at which the last `lines` lines of `file` begin. A last line without line feed counts.
-pub fn offset(file: &mut File, lines: usize) -> io::Result<u64> {
-    let end = file.seek(SeekFrom::End(0))?;
-
+/// Returns the offset at which the last `lines` lines before `end` begin. A last line without line feed counts.
+pub fn offset(file: &mut File, end: u64, lines: usize) -> io::Result<u64> {
     if lines == 0 {
         return Ok(end);
     }
@@ -50,10 +48,11 @@ pub fn offset(file: &mut File, lines: usize) -> io::Result<u64> {
 pub fn last_lines(path: &Path, lines: usize, max: usize) -> String {
     let read = || -> io::Result<Vec<u8>> {
         let mut file = File::open(path)?;
-        let start = offset(&mut file, lines)?;
+        let end = file.metadata()?.len();
+        let start = offset(&mut file, end, lines)?;
         file.seek(SeekFrom::Start(start))?;
         let mut bytes = Vec::new();
-        file.read_to_end(&mut bytes)?;
+        file.take(end - start).read_to_end(&mut bytes)?;
         Ok(bytes)
     };
 
@@ -80,10 +79,10 @@ mod tests {
     use super::*;
     use std::io::Write;
 
-    fn file(text: &str) -> File {
+    fn offset_in(text: &str, lines: usize) -> u64 {
         let mut file = tempfile::tempfile().expect("a file");
         file.write_all(text.as_bytes()).expect("written");
-        file
+        offset(&mut file, text.len() as u64, lines).expect("readable")
     }
 
     #[test]
@@ -99,18 +98,14 @@ mod tests {
         ];
 
         for (text, lines, expected) in cases {
-            assert_eq!(
-                offset(&mut file(text), lines).expect("readable"),
-                expected,
-                "{text:?} {lines}"
-            );
+            assert_eq!(offset_in(text, lines), expected, "{text:?} {lines}");
         }
     }
 
     #[test]
     fn lines_longer_than_a_block() {
         let text = format!("first\n{}\n{}\n", "x".repeat(9000), "y".repeat(5000));
-        assert_eq!(offset(&mut file(&text), 2).expect("readable"), 6);
-        assert_eq!(offset(&mut file(&text), 1).expect("readable"), 9007);
+        assert_eq!(offset_in(&text, 2), 6);
+        assert_eq!(offset_in(&text, 1), 9007);
     }
 }
