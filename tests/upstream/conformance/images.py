@@ -30,17 +30,16 @@ STORAGE = "registry.k8s.io/sig-storage/"
 OPTIONAL = {
     f"{E2E}sample-apiserver:1.29.2": ["sample-apiserver"],
     "registry.k8s.io/etcd:3.6.8-0": ["usr/local/bin/etcd"],
-    f"{E2E}regression-issue-74839:1.4": ["regression-issue-74839"],
     f"{E2E}regression-issue-74839:1.5": ["regression-issue-74839"],
     f"{E2E}resource-consumer:1.14": ["consumer", "consume-cpu/consume-cpu"],
     f"{E2E}sample-device-plugin:1.7": ["sampledeviceplugin"],
     f"{STORAGE}hostpathplugin:v1.17.1": ["hostpathplugin"],
-    f"{STORAGE}csi-attacher:v4.11.0": ["csi-attacher"],
-    f"{STORAGE}csi-node-driver-registrar:v2.16.0": ["csi-node-driver-registrar"],
-    f"{STORAGE}csi-provisioner:v6.1.1": ["csi-provisioner"],
-    f"{STORAGE}csi-resizer:v2.1.0": ["csi-resizer"],
-    f"{STORAGE}csi-snapshotter:v8.5.0": ["csi-snapshotter"],
-    f"{STORAGE}livenessprobe:v2.18.0": ["livenessprobe"],
+    f"{STORAGE}csi-attacher:v4.12.0": ["csi-attacher"],
+    f"{STORAGE}csi-node-driver-registrar:v2.17.0": ["csi-node-driver-registrar"],
+    f"{STORAGE}csi-provisioner:v6.3.0": ["csi-provisioner"],
+    f"{STORAGE}csi-resizer:v2.2.0": ["csi-resizer"],
+    f"{STORAGE}csi-snapshotter:v8.6.0": ["csi-snapshotter"],
+    f"{STORAGE}livenessprobe:v2.19.0": ["livenessprobe"],
     f"{STORAGE}snapshot-controller:v8.5.0": ["snapshot-controller"],
 }
 # Folders of the small Debian that no test reads.
@@ -228,7 +227,6 @@ def images(agnhost_program: str, rootfs: str) -> list[Image]:
     pauses = {"Entrypoint": ["/pause"], "User": "65535:65535"}
     registry = private_registry(pause, pauses).packed()
     return [
-        (f"{E2E}agnhost:2.63.0", [base, agnhost, registry], waits),
         (f"{E2E}agnhost:2.66.1", [base, agnhost, registry], waits),
         (f"{E2E}agnhost:2.55", [base, agnhost], waits),
         (f"{E2E}nautilus:1.8", [base, agnhost, picture_layer("nautilus").packed()], serves),
@@ -243,8 +241,7 @@ def images(agnhost_program: str, rootfs: str) -> list[Image]:
         ("docker.io/library/busybox:1.36", [busybox], {"Cmd": ["sh"]}),
         ("registry.k8s.io/pause:3.10.2", [pause], pauses),
         ("registry.k8s.io/pause:3.10", [pause], pauses),
-        ("registry.k8s.io/build-image/distroless-iptables:v0.9.1", [base], {"Cmd": ["/bin/bash"]}),
-        ("registry.k8s.io/build-image/distroless-iptables:v0.9.3", [base], {"Cmd": ["/bin/bash"]}),
+        ("registry.k8s.io/build-image/distroless-iptables:v0.9.9", [base], {"Cmd": ["/bin/bash"]}),
         *optional(Path(agnhost_program).parent, base),
     ]
 
