@@ -10,7 +10,6 @@ mod compose;
 use std::io::Write;
 use std::process::ExitCode;
 
-use allocator as _;
 use command::failure::Failure;
 
 /// A process that logs JSON also prints its failure so, because a collector reads the same stream.
@@ -21,6 +20,8 @@ enum FailureFormat {
 }
 
 fn main() -> ExitCode {
+    allocator::use_one_heap_for_c();
+
     // A worker limits its own memory and threads, so nothing else may have started.
     let subcommand = std::env::args_os().nth(1);
     match subcommand.as_ref().and_then(|word| word.to_str()) {

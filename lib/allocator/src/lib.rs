@@ -39,6 +39,18 @@ static ALLOCATOR: Mimalloc = Mimalloc;
 
 struct Mimalloc;
 
+/// Makes all threads use one heap for `malloc`, which libraries in C such as zstd call. Call it before a thread starts.
+///
+/// glibc gives threads their own heaps, up to eight for each core, and each keeps the largest block that it once had. Any thread may
+/// compress with a few megabytes, so a server would grow for hours, until all of them have done that.
+pub fn use_one_heap_for_c() {
+    // SAFETY: the call only stores the number.
+    #[cfg(target_env = "gnu")]
+    unsafe {
+        libc::mallopt(libc::M_ARENA_MAX, 1);
+    }
+}
+
 /// Whether the kernel limits the memory that this process reserves. It is read once, because it decides how a block is freed.
 static IS_CAPPED: LazyLock<bool> = LazyLock::new(|| {
     [libc::RLIMIT_DATA, libc::RLIMIT_AS].into_iter().any(|resource| {
