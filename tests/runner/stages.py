@@ -255,7 +255,8 @@ NODES = Stage(
         'nodeagent volumes::datasets::tests::',
         'volume-data tests::clones::',
         # These call restic, which the first tier does not install.
-        'volume-data tests::backups::restic_ tests::repositories::a_prune_frees_ tests::repairs::a_verification_names_',
+        'volume-data tests::backups::restic_ tests::repairs::a_verification_names_',
+        'volume-data tests::repositories::restic_ tests::repositories::a_prune_frees_',
         'benches::bin/benches scale::the_work_',
     ),
     long=(

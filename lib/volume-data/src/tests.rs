@@ -221,6 +221,8 @@ impl Site {
     }
 
     /// Runs the program restic on a copy of the repository. Returns false if it is not installed.
+    ///
+    /// Only the stage `nodes` installs it, so each test that calls this needs an entry there, in tests/runner/stages.py.
     fn restic(&self, arguments: &[&str]) -> bool {
         let copy = self.empty_directory();
 
