@@ -275,20 +275,45 @@ impl TableCursor<'_> {
 
 #[cfg(test)]
 mod tests {
+    use super::super::shares::group;
     use super::*;
+
+    fn empty_table() -> KeptTable {
+        KeptTable {
+            kind: KeptKind::Deletions,
+            number: 0,
+            length: 0,
+            from: RevisionTime::default(),
+            until: RevisionTime::default(),
+            blocks: NamespaceShares::default(),
+        }
+    }
 
     #[test]
     #[should_panic(expected = "the data file ends with the last block")]
     fn the_check_finds_data_without_a_block() {
-        let table = KeptTable {
-            kind: KeptKind::Deletions,
-            number: 0,
-            length: 1,
-            from: RevisionTime::default(),
-            until: RevisionTime::default(),
-            blocks: NamespaceShares::default(),
-        };
-
+        let mut table = empty_table();
+        table.length = 1;
         table.check();
+    }
+
+    #[test]
+    fn the_losses_of_ever_new_namespaces_are_bounded_and_the_oldest_count_for_all() {
+        const SURPLUS: u64 = 100;
+        let mut table = empty_table();
+
+        for revision in 1..=LOSSES_MAX as u64 + SURPLUS {
+            let group = group("pods", &format!("job-{revision}"), "");
+
+            table.blocks.0.entry(group).or_default().lose(RevisionTime {
+                revision: Revision(revision),
+                time_us: 0,
+            });
+        }
+
+        table.forget(i64::MIN);
+
+        assert_eq!(table.blocks.0.len(), LOSSES_MAX);
+        assert_eq!(table.from.revision, Revision(SURPLUS));
     }
 }
