@@ -3,6 +3,7 @@
 import os
 import re
 import subprocess
+import time
 from collections import Counter
 from pathlib import Path
 
@@ -24,6 +25,11 @@ FOLDERS = {
     "kontiki.log": "host logs",
     "kontiki.log.1": "host logs",
 }
+# The data that a node has set aside expires after a minute, so a sample finds up to three such folders by chance.
+# They count only if they are still there after this time.
+SET_ASIDE = re.compile(r".*?/\.(deleted|retired)\.[^/]+/")
+SET_ASIDE_SECONDS = 180
+first_seen: dict[Path, float] = {}
 
 
 def lines(*command):
@@ -37,11 +43,22 @@ def of_process(pid):
     return {"memory KiB": memory, "threads": int(status["Threads"]), "open files": len(os.listdir(f"/proc/{pid}/fd"))}
 
 
+def is_expiring(top: Path, path: str) -> bool:
+    """Whether a file belongs to data that was set aside a short time ago."""
+    folder = SET_ASIDE.match(path)
+    if not folder:
+        return False
+    now = time.monotonic()
+    return now - first_seen.setdefault(top / folder[0], now) < SET_ASIDE_SECONDS
+
+
 def of_files(top, rest):
     found = Counter()
     # It fails if a file is removed meanwhile, and lists the others.
     listed = subprocess.run(["find", top, "-xdev", "-printf", r"%k %P/\n"], capture_output=True, text=True).stdout
     for size, path in (line.split(" ", 1) for line in listed.splitlines()):
+        if is_expiring(top, path):
+            continue
         name = next((name for folder, name in FOLDERS.items() if path.startswith(f"{folder}/")), rest)
         found.update({f"{name} KiB": int(size), f"{name} files": 1})
     return found
