@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::hash::{BuildHasher as _, Hash, Hasher};
 use std::marker::PhantomData;
 use std::ops::{Deref, DerefMut};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
@@ -26,6 +27,23 @@ const TEXT_BYTES_MAX: usize = 4096;
 type DecodedText = (Box<str>, Weak<dyn Any + Send + Sync>);
 
 static DECODED: [Mutex<Option<DecodedText>>; TEXTS] = [const { Mutex::new(None) }; TEXTS];
+
+/// Clears the next few places if their values are no longer used. [`TEXTS`] calls visit all places.
+///
+/// A weak reference keeps the memory of its value. Left until another value displaces them, such references fill the tables
+/// over hours, and each keeps the allocator from returning a page.
+fn sweep() {
+    static TURNS: AtomicUsize = AtomicUsize::new(0);
+
+    let turn = TURNS.fetch_add(1, Ordering::Relaxed) % TEXTS;
+    DECODED[turn]
+        .lock()
+        .take_if(|(_, value)| value.strong_count() == 0);
+
+    for place in RECENT[turn..].iter().step_by(TEXTS) {
+        place.lock().take_if(|value| value.strong_count() == 0);
+    }
+}
 
 /// A value that can be [`Interned`].
 pub trait Internable: Hash + PartialEq + Send + Sync + 'static {
@@ -60,13 +78,15 @@ impl<T: Internable> From<T> for Interned<T> {
             .and_then(Weak::upgrade)
             .and_then(|known| known.downcast::<T>().ok());
 
-        Self(Some(known.filter(|known| **known == value).unwrap_or_else(
-            || {
-                let new = Arc::new(value);
-                *place = Some(Arc::<T>::downgrade(&new));
-                new
-            },
-        )))
+        if let Some(known) = known.filter(|known| **known == value) {
+            return Self(Some(known));
+        }
+
+        let new = Arc::new(value);
+        *place = Some(Arc::<T>::downgrade(&new));
+        drop(place);
+        sweep();
+        Self(Some(new))
     }
 }
 
@@ -195,6 +215,23 @@ fn equal_values_are_kept_once_and_only_while_they_are_used() {
     );
 
     assert!(one == Interned::default() && other != Interned::default());
+}
+
+#[test]
+fn the_tables_forget_values_that_are_no_longer_used() {
+    let (used, _) = json::first::<Interned<Vec<u16>>>("[7]").expect("numbers");
+    let dropped = Arc::downgrade(&used.0.expect("a decoded value"));
+
+    // More than one pass, because other tests take some of the turns.
+    for _ in 0..8 * TEXTS {
+        drop(Interned::from(vec![0_u32]));
+    }
+
+    let values = RECENT.iter().filter_map(|place| place.lock().clone());
+    let texts = DECODED.iter().filter_map(|place| place.lock().clone());
+    let mut known = values.chain(texts.map(|(_, value)| value));
+
+    assert!(!known.any(|value| std::ptr::addr_eq(value.as_ptr(), dropped.as_ptr())));
 }
 
 #[test]
