@@ -75,7 +75,7 @@ impl KeptDownload {
         remove(&folder);
         durable::rename(&self.folder, &folder)?;
 
-        Ok(KeptChanges::new(self.data.clone(), self.table.clone()))
+        Ok(KeptChanges::new(self.data.clone(), &self.table))
     }
 }
 
@@ -88,7 +88,7 @@ impl Drop for KeptDownload {
 impl KeptChanges {
     /// The first page of a download.
     pub(in crate::history) fn encoded_table(&self) -> Vec<u8> {
-        self.table.encode()
+        self.table.unpack().encode()
     }
 
     /// A part of the data file with this number.

@@ -16,7 +16,8 @@ use mvcc::Revision;
 use prost::encoding::{decode_varint, encode_varint};
 
 use super::kind::KeptKind;
-use super::shares::{ChangeGroup, GroupShare, NamespaceShares, group};
+use super::packed::{PackedShare, PackedShares};
+use super::shares::{ChangeGroup, NamespaceShares, group};
 use super::table::{KeptBlock, KeptTable, name_hash};
 use crate::history::chunk::{self, ChunkCompression};
 use crate::history::mark::RevisionTime;
@@ -31,10 +32,12 @@ const UNFINISHED_BYTES_MAX: usize = 8 << 20;
 /// The kept changes as they were committed. They never change; a [`KeptDraft`] makes the next ones.
 pub(in crate::history) struct KeptChanges {
     pub(super) data: Arc<File>,
-    pub(super) table: KeptTable,
+    pub(super) table: KeptTable<PackedShares>,
     /// The size that the blocks are counted with, and the time of the oldest.
     bytes: u64,
     oldest_us: i64,
+    /// Whether the data file has blocks that were removed.
+    has_unused_data: bool,
 }
 
 /// The limits of the kept changes.
@@ -107,7 +110,7 @@ impl KeptChanges {
                 return Err(damaged("the data file ends early"));
             }
 
-            Ok(Self::new(Arc::new(data), table))
+            Ok(Self::new(Arc::new(data), &table))
         });
 
         opened
@@ -115,12 +118,13 @@ impl KeptChanges {
             .ok()
     }
 
-    pub(super) fn new(data: Arc<File>, table: KeptTable) -> Self {
+    pub(super) fn new(data: Arc<File>, table: &KeptTable) -> Self {
         Self {
             data,
             bytes: table.blocks.bytes(),
             oldest_us: table.oldest_us(),
-            table,
+            has_unused_data: table.used_length() < table.length,
+            table: table.pack(),
         }
     }
 
@@ -134,21 +138,19 @@ impl KeptChanges {
     }
 
     pub(in crate::history) fn exceed(&self, limits: KeptLimits) -> bool {
-        self.bytes > limits.bytes_max
-            || self.oldest_us < limits.overdue_us
-            || self.table.used_length() < self.table.length
+        self.bytes > limits.bytes_max || self.oldest_us < limits.overdue_us || self.has_unused_data
     }
 
     /// The groups that have or have lost changes.
     pub(in crate::history) fn groups(&self) -> impl Iterator<Item = &ChangeGroup> {
-        self.table.blocks.0.keys()
+        self.table.blocks.iter().map(|share| share.group)
     }
 
     /// The groups that have or have lost a change after a revision.
     pub(in crate::history) fn changed_after(&self, revision: Revision) -> impl Iterator<Item = &ChangeGroup> {
-        self.table.blocks.0.iter().filter_map(move |(group, share)| {
-            let newest = share.items.back().map(|block| block.last).max(share.lost)?;
-            (newest.revision > revision).then_some(group)
+        self.table.blocks.iter().filter_map(move |share| {
+            let newest = share.blocks.last().map(|block| block.last).max(share.lost)?;
+            (newest.revision > revision).then_some(share.group)
         })
     }
 
@@ -170,12 +172,12 @@ impl KeptChanges {
 
         let mut newest = self.table.from;
 
-        for share in self.table.blocks.0.values() {
-            let early = share.items.partition_point(|block| is_early(block.last));
+        for share in self.table.blocks.iter() {
+            let early = share.blocks.partition_point(|block| is_early(block.last));
             let mut marks: Vec<_> = share.lost.into_iter().collect();
-            marks.extend(share.items.range(..early).next_back().map(|block| block.last));
+            marks.extend(share.blocks[..early].last().map(|block| block.last));
 
-            if let Some(block) = share.items.get(early) {
+            if let Some(block) = share.blocks.get(early) {
                 before_read()?;
                 marks.extend(self.read(block)?.iter().map(HistoryRecord::mark));
             }
@@ -194,9 +196,9 @@ impl KeptChanges {
         name: Option<&str>,
         after: Revision,
     ) -> impl DoubleEndedIterator<Item = io::Result<Vec<HistoryRecord>>> + use<'a> {
-        let share = self.table.blocks.0.get(group);
+        let share = self.table.blocks.get(group);
         let hash = name.map(name_hash);
-        let blocks = share.into_iter().flat_map(|share| &share.items);
+        let blocks = share.into_iter().flat_map(|share| share.blocks);
 
         blocks
             .filter(move |block| block.last.revision > after)
@@ -213,16 +215,16 @@ impl KeptChanges {
         let mut blocks: Vec<&'a KeptBlock> = Vec::new();
 
         for share in self.shares(groups) {
-            let earlier = share.items.partition_point(|block| block.last.revision < until);
-            blocks.extend(share.items.iter().take(earlier + 1));
+            let earlier = share.blocks.partition_point(|block| block.last.revision < until);
+            blocks.extend(share.blocks.iter().take(earlier + 1));
         }
 
         blocks.sort_unstable_by_key(|block| block.last);
         blocks.into_iter().rev().map(|block| self.read(block))
     }
 
-    fn shares<'a>(&'a self, groups: &[ChangeGroup]) -> impl Iterator<Item = &'a GroupShare<KeptBlock>> {
-        groups.iter().filter_map(|group| self.table.blocks.0.get(group))
+    fn shares<'a>(&'a self, groups: &[ChangeGroup]) -> impl Iterator<Item = PackedShare<'a>> {
+        groups.iter().filter_map(|group| self.table.blocks.get(group))
     }
 
     fn read(&self, block: &KeptBlock) -> io::Result<Vec<HistoryRecord>> {
@@ -267,7 +269,7 @@ impl KeptDraft {
             Some(earlier) => {
                 // An interrupted draft may have left blocks.
                 earlier.data.set_len(earlier.table.length)?;
-                let mut table = earlier.table.clone();
+                let mut table = earlier.table.unpack();
 
                 if table.until.revision < from.revision {
                     table.from = from;
@@ -387,7 +389,7 @@ impl KeptDraft {
             }
         }
 
-        Ok(KeptChanges::new(self.data, self.table))
+        Ok(KeptChanges::new(self.data, &self.table))
     }
 
     /// Copies the blocks into a new data file if the present one has others too. On a full disk, a later draft does that.

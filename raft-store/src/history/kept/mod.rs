@@ -15,6 +15,7 @@
 mod download;
 mod files;
 mod kind;
+mod packed;
 mod shares;
 mod table;
 

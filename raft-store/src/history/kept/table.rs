@@ -15,6 +15,7 @@ use mvcc::Revision;
 use prost::encoding::{decode_varint, encode_varint};
 
 use super::kind::KeptKind;
+use super::packed::PackedShares;
 use super::shares::{GroupShare, NamespaceShares, ShareItem};
 use crate::history::mark::RevisionTime;
 use crate::history::record::damaged;
@@ -24,8 +25,7 @@ const BLOCK_OVERHEAD_BYTES: u64 = 1 << 10;
 /// Number of groups without blocks whose loss is remembered. Beyond it, the oldest losses count for all groups.
 const LOSSES_MAX: usize = 16_384;
 
-#[derive(Clone)]
-pub(super) struct KeptTable {
+pub(super) struct KeptTable<Blocks = NamespaceShares<KeptBlock>> {
     pub(super) kind: KeptKind,
     /// The number in the name of the data file, and the length of its valid part.
     pub(super) number: u64,
@@ -34,7 +34,7 @@ pub(super) struct KeptTable {
     /// `from` precede a gap.
     pub(super) from: RevisionTime,
     pub(super) until: RevisionTime,
-    pub(super) blocks: NamespaceShares<KeptBlock>,
+    pub(super) blocks: Blocks,
 }
 
 /// Changes of one group, compressed together.
@@ -71,7 +71,30 @@ impl ShareItem for KeptBlock {
     }
 }
 
+impl<Blocks> KeptTable<Blocks> {
+    fn with_blocks<Other>(&self, blocks: Other) -> KeptTable<Other> {
+        KeptTable {
+            kind: self.kind,
+            number: self.number,
+            length: self.length,
+            from: self.from,
+            until: self.until,
+            blocks,
+        }
+    }
+}
+
+impl KeptTable<PackedShares> {
+    pub(super) fn unpack(&self) -> KeptTable {
+        self.with_blocks(self.blocks.unpack())
+    }
+}
+
 impl KeptTable {
+    pub(super) fn pack(&self) -> KeptTable<PackedShares> {
+        self.with_blocks(PackedShares::pack(&self.blocks))
+    }
+
     /// The time of the oldest block or loss.
     pub(super) fn oldest_us(&self) -> i64 {
         let oldest = |share: &GroupShare<KeptBlock>| share.lost.or(share.items.front().map(KeptBlock::last));
