@@ -6,7 +6,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use super::shares::{ChangeGroup, GroupShare, NamespaceShares};
-use super::table::KeptBlock;
+use super::table::{KeptBlock, KeptTable};
 use crate::history::mark::RevisionTime;
 
 pub(super) struct PackedShares {
@@ -39,8 +39,20 @@ fn shared(known: &mut BTreeSet<Arc<str>>, text: &Arc<str>) -> Arc<str> {
     text.clone()
 }
 
+impl KeptTable {
+    pub(super) fn pack(&self) -> KeptTable<PackedShares> {
+        self.with_blocks(PackedShares::pack(&self.blocks))
+    }
+}
+
+impl KeptTable<PackedShares> {
+    pub(super) fn unpack(&self) -> KeptTable {
+        self.with_blocks(self.blocks.unpack())
+    }
+}
+
 impl PackedShares {
-    pub(super) fn pack(shares: &NamespaceShares<KeptBlock>) -> Self {
+    fn pack(shares: &NamespaceShares<KeptBlock>) -> Self {
         let mut groups = Vec::with_capacity(shares.0.len());
         let mut blocks = Vec::with_capacity(shares.0.values().map(|share| share.items.len()).sum());
         let mut texts = BTreeSet::new();
@@ -59,7 +71,7 @@ impl PackedShares {
         Self { groups, blocks }
     }
 
-    pub(super) fn unpack(&self) -> NamespaceShares<KeptBlock> {
+    fn unpack(&self) -> NamespaceShares<KeptBlock> {
         let unpacked = self.iter().map(|share| {
             let items = share.blocks.iter().cloned().collect();
             let lost = share.lost;

@@ -15,7 +15,6 @@ use mvcc::Revision;
 use prost::encoding::{decode_varint, encode_varint};
 
 use super::kind::KeptKind;
-use super::packed::PackedShares;
 use super::shares::{GroupShare, NamespaceShares, ShareItem};
 use crate::history::mark::RevisionTime;
 use crate::history::record::damaged;
@@ -72,7 +71,7 @@ impl ShareItem for KeptBlock {
 }
 
 impl<Blocks> KeptTable<Blocks> {
-    fn with_blocks<Other>(&self, blocks: Other) -> KeptTable<Other> {
+    pub(super) fn with_blocks<Other>(&self, blocks: Other) -> KeptTable<Other> {
         KeptTable {
             kind: self.kind,
             number: self.number,
@@ -84,17 +83,7 @@ impl<Blocks> KeptTable<Blocks> {
     }
 }
 
-impl KeptTable<PackedShares> {
-    pub(super) fn unpack(&self) -> KeptTable {
-        self.with_blocks(self.blocks.unpack())
-    }
-}
-
 impl KeptTable {
-    pub(super) fn pack(&self) -> KeptTable<PackedShares> {
-        self.with_blocks(PackedShares::pack(&self.blocks))
-    }
-
     /// The time of the oldest block or loss.
     pub(super) fn oldest_us(&self) -> i64 {
         let oldest = |share: &GroupShare<KeptBlock>| share.lost.or(share.items.front().map(KeptBlock::last));
