@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use mvcc::decode::TransactionDecoder;
-use mvcc::{Command, decode, encode};
+use mvcc::{Command, CommandBody, WriteOperation, decode, encode};
 use openraft::EntryPayload;
 use openraft::entry::RaftEntry as _;
 use openraft::vote::RaftLeaderId as _;
@@ -181,14 +181,32 @@ pub(super) fn read_sent_entry(sent: &[u8], reader: &mut TransactionDecoder) -> i
 pub(super) fn read_transaction_record(stored: &Bytes, reader: &mut TransactionDecoder) -> Option<RaftEntry> {
     decode::FieldReader::of(stored.strip_prefix(&[FORMAT_VERSION])?, |fields| {
         let log_id = read_position(wire::LogPosition::decode(fields.element(1)?).ok()?);
-        let command = reader.read(stored, fields.element(3)?)?;
+        let mut command = reader.read(stored, fields.element(3)?)?;
         check_supported(command.feature_level).ok()?;
+
+        // One object of a transaction can outlive all the others.
+        if matches!(&command.body, CommandBody::Transact(transaction) if transaction.operations.len() > 1) {
+            command = detached(command);
+        }
 
         Some(RaftEntry::new(
             log_id,
             EntryPayload::Normal(Proposal::new(Arc::new(command))),
         ))
     })
+}
+
+/// Copies the objects of a command, so that they do not keep the whole message in memory.
+pub(super) fn detached(mut command: Command) -> Command {
+    if let CommandBody::Transact(transaction) = &mut command.body {
+        for operation in &mut transaction.operations {
+            if let WriteOperation::Put(object) = operation {
+                object.bytes = Bytes::copy_from_slice(&object.bytes.read()).into();
+            }
+        }
+    }
+
+    command
 }
 
 fn read_entry_record(stored: Bytes, reader: &mut TransactionDecoder) -> io::Result<RaftEntry> {
@@ -251,4 +269,46 @@ pub(super) fn read_command(message: wire::Command) -> io::Result<Command> {
 /// Checks that this version supports a feature level.
 pub(super) fn check_supported(level: u32) -> io::Result<()> {
     mvcc::feature::check_supported(level).map_err(|error| io::Error::new(io::ErrorKind::Unsupported, error))
+}
+
+#[cfg(test)]
+mod tests {
+    use mvcc::{Key, ProposalId, StoredObject, Transaction};
+
+    use super::*;
+
+    fn put(name: &str) -> WriteOperation {
+        WriteOperation::Put(StoredObject {
+            key: Key::new("configmaps", "default", name),
+            uid: name.into(),
+            version: "v1".into(),
+            sealing: None,
+            labels: Vec::new(),
+            attributes: Vec::new(),
+            owners: Vec::new(),
+            metadata: 0..2,
+            revision_at: 1,
+            bytes: "{}".into(),
+        })
+    }
+
+    #[test]
+    fn the_objects_of_a_larger_transaction_do_not_keep_its_record() {
+        for (operations, keeps_record) in [(vec![put("a")], true), (vec![put("a"), put("b")], false)] {
+            let command = Command {
+                proposal: ProposalId(1),
+                feature_level: mvcc::FEATURE_LEVEL_MAX,
+                body: CommandBody::Transact(Transaction {
+                    operations,
+                    ..Transaction::default()
+                }),
+            };
+
+            let stored = command_record(&read_position(wire::LogPosition::default()), &command);
+            let entry = read_transaction_record(&stored, &mut TransactionDecoder::default()).expect("valid");
+
+            assert!(matches!(&entry.payload, EntryPayload::Normal(read) if *read.command() == command));
+            assert_eq!(!stored.is_unique(), keeps_record);
+        }
+    }
 }

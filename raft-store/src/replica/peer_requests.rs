@@ -1,8 +1,7 @@
 //! Handles the requests of other members.
 
-use bytes::Bytes;
 use futures::future::join_all;
-use mvcc::{Command, CommandBody, FEATURE_LEVEL_MAX, WriteOperation};
+use mvcc::{Command, FEATURE_LEVEL_MAX};
 use openraft::errors::{ClientWriteError, RaftError};
 use openraft::raft::{AppendEntriesRequest, AppendError, ReadPolicy, TransferLeaderRequest, VoteRequest};
 use openraft::rt::WatchReceiver as _;
@@ -331,21 +330,12 @@ pub(super) fn read_transfer(
 pub(super) fn read_commands(commands: Vec<stored::Command>) -> Result<Vec<Command>, PeerRefusal> {
     commands
         .into_iter()
-        .map(|command| convert::read_command(command).map(detached).map_err(malformed))
+        .map(|command| {
+            convert::read_command(command)
+                .map(convert::detached)
+                .map_err(malformed)
+        })
         .collect()
-}
-
-/// Copies the objects of a command, so that they do not keep the whole message in memory.
-fn detached(mut command: Command) -> Command {
-    if let CommandBody::Transact(transaction) = &mut command.body {
-        for operation in &mut transaction.operations {
-            if let WriteOperation::Put(object) = operation {
-                object.bytes = Bytes::copy_from_slice(&object.bytes.read()).into();
-            }
-        }
-    }
-
-    command
 }
 
 /// `own` is the vote of the asked member. A transfer ends only the lease of the leader that has begun it. The message does
