@@ -19,7 +19,7 @@ mod restore;
 mod trees;
 
 pub(crate) use self::backup::back_up;
-pub(crate) use self::maintenance::maintain;
+pub(crate) use self::maintenance::{is_about_late_loader, maintain};
 pub(crate) use self::restore::restore;
 
 const TOP: &str = "data";

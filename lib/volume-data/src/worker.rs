@@ -2,7 +2,7 @@
 //!
 //! The job arrives on standard input, because it has keys. Frames follow in both directions.
 
-mod limits;
+pub(crate) mod limits;
 
 use std::fs::File;
 use std::io::{self, Read as _};

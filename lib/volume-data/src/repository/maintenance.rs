@@ -5,7 +5,7 @@
 //! prune has marked it and no snapshot has come to use it since.
 
 use std::collections::BTreeMap;
-use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::panic::{AssertUnwindSafe, PanicHookInfo, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -32,6 +32,8 @@ use crate::volume_commands::{RepositoryKey, VolumeCommandOutcome};
 const POLYNOMIAL: u64 = 0x003D_A335_8B4D_C173;
 /// A backup that ends during each of this many prunes in a row is left to the next task.
 const PRUNES_MAX: usize = 4;
+/// A check begins this often if rustic's loaders of trees end too late. Such an attempt has read no data yet.
+const CHECKS_MAX: usize = 10;
 /// A verification names this many of the snapshots that lack data.
 const NAMED_SNAPSHOTS_MAX: usize = 5;
 
@@ -314,8 +316,25 @@ fn check(backend: &Arc<RusticBackend>, DataSubset { number, of }: DataSubset) ->
 
     // Before it reads the data, rustic gives the threads that load trees 100 ms to end, and then panics. They take longer on a busy
     // host, or if one has met a damaged tree while another waits for a slow store. A check without data does not wait for them.
-    catch_unwind(AssertUnwindSafe(|| run(options)))
-        .unwrap_or_else(|_| run(options.read_data(false)).and_then(|()| run(options)))
+    for _ in 1..CHECKS_MAX {
+        if let Ok(result) = catch_unwind(AssertUnwindSafe(|| run(options))) {
+            return result;
+        }
+
+        run(options.read_data(false))?;
+    }
+
+    run(options)
+}
+
+/// Whether a panic only shows that one of rustic's loaders of trees has outlived its use. The job can then go on.
+pub(crate) fn is_about_late_loader(panic: &PanicHookInfo<'_>) -> bool {
+    let message = panic.payload_as_str().unwrap_or_default();
+    let is_in = |file| panic.location().is_some_and(|place| place.file().ends_with(file));
+
+    let has_waited_in_vain = is_in("src/index.rs") && message.starts_with("index still in use");
+    let has_lost_receiver = is_in("src/blob/tree.rs") && message.contains("SendError");
+    has_waited_in_vain || has_lost_receiver
 }
 
 fn verdict(results: &CheckResults) -> Result<()> {

@@ -288,10 +288,21 @@ fn a_prune_keeps_what_a_backup_has_come_to_use_meanwhile() {
     assert_eq!(site.restore(&second).unwrap(), expected);
 }
 
-/// rustic panicked if a tree was damaged while the tree of another snapshot was still on its way.
+/// rustic panicked if a tree was damaged while the tree of another snapshot was still on its way. The check recovered, but only in
+/// tests: a real worker ended at the panic.
 #[test]
 fn verify_names_the_damage_in_a_slow_store() {
     let (site, ..) = with_two_backups();
+    let (crash, crashes) = std::sync::mpsc::channel();
+
+    // Other tests of this process may panic too.
+    crate::worker::limits::on_crash(move |reason| {
+        eprintln!("{reason}");
+
+        if reason.contains("rustic_core") {
+            let _ = crash.send(reason);
+        }
+    });
 
     // The packs of data are larger.
     let mut trees = site.repository.files();
@@ -312,6 +323,7 @@ fn verify_names_the_damage_in_a_slow_store() {
 
     let result = maintain(&site.repository, RepositoryTask::Verify(DataSubset::ALL));
     assert!(matches!(result, Err(SessionError::Damaged(_))), "{result:?}");
+    assert_eq!(crashes.try_iter().collect::<Vec<_>>(), [""; 0]);
 }
 
 #[test]

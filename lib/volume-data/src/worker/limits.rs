@@ -11,6 +11,7 @@ use nix::unistd::Pid;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::link::WorkerPipes;
+use crate::repository;
 use crate::volume_commands::ControlMessage;
 
 /// The variable that replaces [`MEMORY_MIB_MAX`].
@@ -50,9 +51,7 @@ pub(super) fn watch(link: &Arc<WorkerPipes>) {
     let watched = link.clone();
     let link = link.clone();
 
-    std::panic::set_hook(Box::new(move |panic| {
-        end(&link, format!("the helper process crashed: {panic}"))
-    }));
+    on_crash(move |reason| end(&link, reason));
 
     std::thread::spawn(move || {
         while !watched.is_broken() {
@@ -70,6 +69,15 @@ pub(super) fn watch(link: &Arc<WorkerPipes>) {
 
         std::process::exit(1);
     });
+}
+
+/// Reports the panics of all threads, except those from which a job recovers.
+pub(crate) fn on_crash(report: impl Fn(String) + Send + Sync + 'static) {
+    std::panic::set_hook(Box::new(move |panic| {
+        if !repository::is_about_late_loader(panic) {
+            report(format!("the helper process crashed: {panic}"));
+        }
+    }));
 }
 
 fn end(link: &Arc<WorkerPipes>, reason: String) -> ! {
