@@ -26,6 +26,8 @@ NICENESS = {Tier.FIRST: 0, Tier.SYSTEM: 19}
 # The exit code of cargo-nextest for a run with failed tests.
 TESTS_FAILED = 100
 EVERY_TEST = ('--lib', '--bins', '--test', '*')
+# With huge pages in its allocator, rustc takes about a tenth less time.
+COMPILER_MEMORY = {'MALLOC_CONF': 'thp:always,metadata_thp:always'}
 
 
 def build(targets: Sequence[str]) -> None:
@@ -34,9 +36,13 @@ def build(targets: Sequence[str]) -> None:
     tests = ['--tests'] if targets == EVERY_TEST else ['--test', 'tidy']
 
     with contextlib.nullcontext() if sys.stderr.isatty() else heartbeat(lambda: 'building'):
-        subprocess.run(['cargo', 'build', '--profile=test', '--workspace', '--bins', '--examples', *tests], check=True)
+        compile_with_cargo('build', '--profile=test', '--workspace', '--bins', '--examples', *tests)
         if targets:
-            subprocess.run(['cargo', 'nextest', 'run', '--workspace', '--no-run', *targets], check=True)
+            compile_with_cargo('nextest', 'run', '--workspace', '--no-run', *targets)
+
+
+def compile_with_cargo(*arguments: str) -> None:
+    subprocess.run(['cargo', *arguments], env=COMPILER_MEMORY | os.environ, check=True)
 
 
 def targets_of(choices: Sequence[Choice]) -> Sequence[str]:
