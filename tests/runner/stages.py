@@ -114,12 +114,12 @@ SIMULATOR = Stage(
     tier=Tier.FIRST,
     shows='the store and the control plane under simulated faults',
     needs='',
-    times=('5 min', 'hours'),
+    times=('2 min', 'hours'),
     tests=patterns('chaos::plane'),
     commands=(
         Part(
             'store-seeds',
-            shows='2,500 seeds of the store, or those in KONTIKI_SEEDS',
+            shows='500 seeds of the store, or those in KONTIKI_SEEDS',
             takes=patterns('chaos::simulator'),
             steps=[run('nice cargo test -q --workspace --test simulator')],
         ),
@@ -127,8 +127,8 @@ SIMULATOR = Stage(
     long=(
         Part(
             'more-seeds',
-            shows='47,500 further seeds of the store',
-            steps=[run('$target/debug/chaos sim --seeds 2501..50000')],
+            shows='49,500 further seeds of the store',
+            steps=[run('$target/debug/chaos sim --seeds 501..50000')],
         ),
         Part(
             'control-plane',
@@ -608,7 +608,7 @@ VM = Stage(
     tier=Tier.SYSTEM,
     shows="IPVS, systemd and the .deb on Debian's kernel",
     needs='QEMU',
-    times=('10 min', 'hours'),
+    times=('6 min', 'hours'),
     installs='vm machine package',
     commands=(
         Part(
@@ -629,11 +629,6 @@ VM = Stage(
                 )
             ],
         ),
-        Part(
-            'vm-proxy',
-            shows='two seeds of generated Services: IPVS mode equals nftables mode, and keeps the rules',
-            steps=[Needs(EMULATOR, vm_story('proxy'))],
-        ),
     ),
     long=(
         Part(
@@ -644,6 +639,11 @@ VM = Stage(
                 vm_run('long', profile='release'),
                 Needs(variable('UPSTREAM'), vm_run('conformance', profile='release')),
             ],
+        ),
+        Part(
+            'vm-proxy',
+            shows='two seeds of generated Services: IPVS mode equals nftables mode, and keeps the rules',
+            steps=[Needs(EMULATOR, vm_story('proxy'))],
         ),
         Part(
             'proxy-seeds',

@@ -32,10 +32,10 @@ fn the_store_keeps_its_promises() {
     assert!(missing.is_empty(), "never happened: {missing:?} in\n{tally}");
 }
 
-/// The seeds in `KONTIKI_SEEDS`, or 2,500, without those of the test above.
+/// The seeds in `KONTIKI_SEEDS`, or 500, without those of the test above.
 #[test]
 fn further_seeds_pass() {
-    let wanted = sim::range(&std::env::var("KONTIKI_SEEDS").unwrap_or_else(|_| "1..2500".into())).unwrap();
+    let wanted = sim::range(&std::env::var("KONTIKI_SEEDS").unwrap_or_else(|_| "1..500".into())).unwrap();
     let mut failed = Vec::new();
 
     sim::run_all(
