@@ -49,6 +49,16 @@ fn workspace_dependencies_are_used_by_a_crate() {
     );
 }
 
+/// .ci/clippy lints a library only while it compiles its unit tests.
+#[test]
+fn every_library_is_compiled_for_unit_tests() {
+    for (folder, _) in EDGES {
+        let settings = named_in(&manifest(folder), &|section| section == "lib");
+        let is_set = settings.iter().any(|name| name == "test");
+        assert!(!is_set, "{folder}: remove `test` from [lib]");
+    }
+}
+
 #[test]
 fn packages_optimize_the_crates_that_the_release_build_does_not() {
     let text = manifest(".");
