@@ -269,9 +269,18 @@ fn nodes_of_moving(cluster: &Cluster) -> Result<Vec<String>> {
 }
 
 fn moves_to(cluster: &Cluster, nodes: &[&str]) -> Result<()> {
-    WAIT.block_until(&format!("the pods are on {nodes:?}"), || {
+    let moved = WAIT.block_until(&format!("the pods are on {nodes:?}"), || {
         Ok(nodes_of_moving(cluster).is_ok_and(|found| found == nodes))
-    })
+    });
+
+    // The cluster is deleted before anyone can ask it why.
+    if moved.is_err() {
+        let events = cluster.kubectl(&["events", "--all-namespaces"])?;
+        let state = cluster.kubectl(&["get", "nodes,pods", "-o", "wide"])?;
+        eprintln!("{events}\n{state}");
+    }
+
+    moved
 }
 
 fn closed_and_drained_nodes_get_no_pods(cluster: &Cluster) -> Result<()> {
