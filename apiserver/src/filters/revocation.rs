@@ -14,8 +14,8 @@ use parking_lot::Mutex;
 use raft_store::{MemberInfo, Store};
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::time::{Duration, SystemTime};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
@@ -55,8 +55,9 @@ pub(crate) struct ConnectionCredentials {
     pub(crate) certificate: Option<Arc<Credential>>,
     is_certificate_shown: AtomicBool,
     sessions: Mutex<HashSet<String>>,
-    /// The number of its requests that are revoking something, and must get their responses.
-    revoking: AtomicUsize,
+    /// The number of its requests that are revoking something, and must get their responses. A request that has revoked a
+    /// credential of this connection keeps counting, because its response is written after it has ended.
+    revoking: Mutex<usize>,
 }
 
 /// Keeps a connection open although its credential is revoked, until shortly after this is dropped.
@@ -87,7 +88,7 @@ impl ConnectionCredentials {
             certificate: certificate.map(|certificate| Arc::new(Credential::new(Some(certificate), None))),
             is_certificate_shown: AtomicBool::new(false),
             sessions: Mutex::default(),
-            revoking: AtomicUsize::new(0),
+            revoking: Mutex::new(0),
         }
     }
 
@@ -233,7 +234,7 @@ impl RevocationGate {
         let view = self.store.view();
 
         for shown in self.open() {
-            if shown.credential.is_revoked(&view) && shown.on.revoking.load(Ordering::Acquire) == 0 {
+            if shown.credential.is_revoked(&view) && *shown.on.revoking.lock() == 0 {
                 shown.on.close();
             }
         }
@@ -241,7 +242,7 @@ impl RevocationGate {
 
     /// Keeps the connection of a request that revokes open for its response.
     pub(crate) fn spare<'a>(&'a self, credentials: &'a Arc<ConnectionCredentials>) -> SparedConnection<'a> {
-        credentials.revoking.fetch_add(1, Ordering::AcqRel);
+        *credentials.revoking.lock() += 1;
 
         SparedConnection {
             gate: self,
@@ -352,7 +353,8 @@ impl RevocationGate {
 
 impl Drop for SparedConnection<'_> {
     fn drop(&mut self) {
-        self.credentials.revoking.fetch_sub(1, Ordering::AcqRel);
+        // While this is locked, a revocation that the view lacks cannot pass over the connection.
+        let mut revoking = self.credentials.revoking.lock();
         let view = self.gate.store.view();
 
         let is_revoked = self
@@ -361,8 +363,11 @@ impl Drop for SparedConnection<'_> {
             .iter()
             .any(|shown| Arc::ptr_eq(&shown.on, self.credentials) && shown.credential.is_revoked(&view));
 
-        if is_revoked && let Some(connection) = self.credentials.connection.upgrade() {
-            connection.close_at(SystemTime::now() + LAST_RESPONSE_MAX);
+        if !is_revoked {
+            *revoking -= 1;
+        } else if let Some(connection) = self.credentials.connection.upgrade() {
+            // A browser would load the next page on this connection, and lose some of its files.
+            connection.drain(LAST_RESPONSE_MAX);
         }
     }
 }

@@ -1,11 +1,13 @@
 //! A session of the web page ends with its credential.
 
 use super::loopback::must;
-use super::wire::{NetworkedServer, request, send};
+use super::wire::{NetworkedServer, request, send, whole};
 use super::{MAPS, NONE};
+use axum::body::Body;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use http::Request;
+use http_body_util::BodyExt as _;
 use json_tree::json;
 
 /// The sign-in looked only at the header `Authorization`, and took a token in a subprotocol for a client certificate.
@@ -66,6 +68,30 @@ async fn a_session_ends_with_its_token_however_that_was_sent() {
         )
         .await;
     }
+}
+
+/// A browser sends all requests on one connection, and does not repeat one that was cut off.
+#[tokio::test]
+async fn a_sign_out_cuts_off_no_later_request_and_ends_the_streams_of_the_session() {
+    let wire = NetworkedServer::start(1 << 30).await;
+    let token = wire.account("shop").await;
+    let (_, signed) = wire.http1(request("POST", &token, "/kontiki/v1/sign-in")).await;
+    let beginning = Request::post("/ui/session").header("kontiki-code", signed["code"].as_str().unwrap());
+    let (_, session) = wire.http1(beginning).await;
+    let session = session["token"].as_str().unwrap();
+
+    let mut browser = wire.http2().await;
+    let watch = send(&mut browser, request("GET", session, &format!("{MAPS}?watch=1"))).await;
+    assert_eq!(watch.status(), 200);
+    let signed_out = send(&mut browser, request("DELETE", session, "/kontiki/v1/session")).await;
+    assert_eq!(whole(signed_out).await.0, 200);
+
+    // The client has been told to use another connection.
+    let page = Request::get("https://127.0.0.1/ui/").body(Body::empty()).unwrap();
+    let mut refusal = browser.try_send_request(page).await.unwrap_err();
+    assert!(refusal.take_message().is_some(), "cut off: {refusal:?}");
+
+    assert!(watch.into_body().collect().await.is_err());
 }
 
 /// The tabs of the page give their session to every script of their origin.

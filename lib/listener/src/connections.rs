@@ -76,6 +76,8 @@ pub(crate) struct ConnectionActivity {
     pub(crate) reader: AtomicWaker,
     pub(crate) writer: AtomicWaker,
     pub(crate) closing: CancellationToken,
+    /// Cancelled when the connection takes no new requests.
+    pub(crate) draining: CancellationToken,
 }
 
 /// The smaller of `count_max` and one of `parts` equal parts of the files that the process may open.
@@ -266,6 +268,12 @@ impl TrackedConnection {
         *expiry = Some((end, AbortOnDropHandle::new(waiting)));
     }
 
+    /// Tells the client to send new requests on another connection, and closes this one after `grace` at the latest.
+    pub fn drain(&self, grace: Duration) {
+        self.0.activity.draining.cancel();
+        self.close_at(SystemTime::now() + grace);
+    }
+
     /// Marks the connection as busy: it is not idle, and others make room before it does.
     pub fn busy(&self) -> BusyGuard {
         self.0.activity.requests.fetch_add(1, SeqCst);
@@ -305,6 +313,7 @@ impl ConnectionActivity {
             reader: AtomicWaker::new(),
             writer: AtomicWaker::new(),
             closing: CancellationToken::new(),
+            draining: CancellationToken::new(),
         }
     }
 

@@ -180,6 +180,7 @@ async fn supervise<C: Future<Output = Result<(), E>>, E: std::fmt::Display>(
         tokio::select! {
             biased;
             () = activity.closing.cancelled() => false,
+            () = activity.draining.cancelled() => true,
             () = stop.cancelled() => true,
             was_used = idleness(activity, limits) => was_used,
         }

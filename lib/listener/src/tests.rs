@@ -154,6 +154,25 @@ async fn a_tunnel_may_be_silent_but_ends_with_its_credential() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_draining_connection_answers_its_requests_and_takes_no_new_ones() {
+    let connection = admit(&ConnectionTracker::public("test", 1), 1);
+    let stream = TokioIo::new(connect_as(connection.clone()));
+    let opening = hyper::client::conn::http2::handshake(TokioExecutor::new(), stream);
+    let (mut sender, driver) = opening.await.unwrap();
+    tokio::spawn(driver);
+    let request = || Request::get("http://a/slow").body(String::new()).unwrap();
+
+    let earlier = sender.send_request(request());
+    sleep(Duration::from_secs(1)).await;
+    connection.drain(HOUR);
+    sleep(Duration::from_secs(1)).await;
+
+    let mut refusal = sender.try_send_request(request()).await.unwrap_err();
+    assert!(refusal.take_message().is_some(), "the request was sent");
+    assert_eq!(earlier.await.unwrap().status(), 200);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_client_that_resets_its_streams_loses_its_connection() {
     let opening = hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(connect()));
     let (mut sender, connection) = opening.await.unwrap();
